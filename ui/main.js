@@ -3,13 +3,14 @@
 //
 // A view is a module that exports `show(element, route)`, which renders into the element and
 // returns `{ update(route), close() }`. `update` is called when the route changes within the view,
-// and `close` before another view is shown.
+// and `close` before another view is shown. A view lasts for at most one session, so it never deals
+// with signing in.
 
-import { onSignInRequired } from "./api/client.js";
+import { currentSession } from "./api/session.js";
 import { onConnectionChange } from "./api/transport.js";
 import { monitorHealth } from "./components/health.js";
-import { promptSignIn, showAccount } from "./components/sign-in.js";
-import { openDialog } from "./components/widgets.js";
+import { promptSignIn, showAccount, signedOutPage } from "./components/sign-in.js";
+import { closeOverlays, openDialog } from "./components/widgets.js";
 import { button, fill, h } from "./util/dom.js";
 import { formatTime } from "./util/format.js";
 import { displayKey, normalizeKey } from "./util/keys.js";
@@ -56,6 +57,11 @@ function parseRoute(hash) {
 function navigate() {
   const route = parseRoute(location.hash);
   showLocation(route);
+  if (currentSession().prompt) {
+    main.className = "";
+    fill(main, signedOutPage());
+    return;
+  }
   if (current?.name === route.view) {
     current.view.update(route);
     return;
@@ -70,9 +76,18 @@ function navigate() {
 }
 
 function recreateView() {
-  current.view.close();
+  current?.view.close();
   current = null;
   navigate();
+}
+
+/** Removes everything that an earlier session has put on the page, and starts again. */
+function showSession() {
+  closeOverlays();
+  showAccount();
+  recreateView();
+  monitorHealth(document.getElementById("health"));
+  if (currentSession().prompt) promptSignIn();
 }
 
 /**
@@ -134,9 +149,7 @@ function handleKey(event) {
   event.preventDefault();
 }
 
-onSignInRequired(promptSignIn);
 onConnectionChange(showConnection);
-showAccount();
 document.getElementById("help").addEventListener("click", showHelp);
 document.getElementById("skip").addEventListener("click", (event) => {
   event.preventDefault(); // `#main` is not a route
@@ -144,8 +157,6 @@ document.getElementById("skip").addEventListener("click", (event) => {
 });
 addEventListener("keydown", handleKey);
 addEventListener("hashchange", navigate);
-addEventListener("identified", () => showAccount());
-addEventListener("signedin", recreateView);
-addEventListener("quorumchange", () => DATA_VIEWS.includes(current.name) && recreateView());
-navigate();
-monitorHealth(document.getElementById("health"));
+addEventListener("sessionchange", showSession);
+addEventListener("quorumchange", () => DATA_VIEWS.includes(current?.name) && recreateView());
+showSession();

@@ -1,9 +1,11 @@
 // The HTTP client for the member that serves the dashboard. It uses only public APIs: see
 // docs/plain-http-reference.md for `/kv` and `/cluster`, and docs/api-coverage.md for `/v3`.
 //
-// The auth token is held only in this module's memory, so it is lost when the page is unloaded.
+// Only this module reacts to a missing or expired token: it ends the session. A request of a session
+// that has ended never settles, so no view handles that case or receives another user's data.
 
 import { sleep } from "../util/wait.js";
+import { isTemporary } from "./errors.js";
 import {
   hasLocalForm,
   isQuorumError,
@@ -12,6 +14,7 @@ import {
   setQuorum,
   setStale,
 } from "./quorum.js";
+import { currentSession, startSession } from "./session.js";
 import { ApiError, fetchRoute, onConnectionChange } from "./transport.js";
 
 export { ApiError };
@@ -19,76 +22,83 @@ export { ApiError };
 /** A stream that is silent for this long is reopened. The member sends a comment every 15 s. */
 const SILENCE_MILLISECONDS = 40_000;
 
-let token = null;
-let userName = null;
-let promptSignIn = null; // set by `onSignInRequired`
-let pendingSignIn = null;
-let hasDeclined = false; // whether the user dismissed the sign-in dialog
-
-/** Returns the name of the current user, or `null`. */
-export function currentUser() {
-  return userName;
-}
-
-/** Returns whether the user signed in with a password, as opposed to a client certificate. */
-export function hasToken() {
-  return token !== null;
-}
-
-/**
- * Sets the function that prompts for sign-in when a request requires it. The function receives a
- * reason and resolves to whether the user signed in.
- */
-export function onSignInRequired(prompt) {
-  promptSignIn = prompt;
-}
-
-/** Prompts for sign-in, even if the user declined before. Resolves to whether they signed in. */
-export async function offerSignIn(reason = "") {
-  pendingSignIn ??= promptSignIn(reason).finally(() => (pendingSignIn = null));
-  hasDeclined = !(await pendingSignIn);
-  return !hasDeclined;
-}
+const TOKEN_ERROR = /user name is empty|invalid auth token|revision of auth store is old/;
+/** The routes that also respond with 401 to a valid token, if its user is not root. */
+const ROOT_ROUTE = /^\/(cluster|metrics)$/;
 
 /** Signs a user in. Throws an `ApiError` if the name or password is wrong. */
 export async function signIn(name, password) {
-  const response = await send("/v3/auth/authenticate", {
-    method: "POST",
-    body: JSON.stringify({ name, password }),
-  });
-  token = (await response.json()).token;
-  userName = name;
-}
-
-/** Discards the token and the user name. */
-export function signOut() {
-  token = null;
-  userName = null;
-}
-
-/**
- * Sends a request. If it requires authentication, prompts for sign-in and retries once. Throws an
- * `ApiError` on failure.
- */
-export async function request(path, options = {}) {
-  const usedToken = token;
   try {
-    return await send(path, options);
+    const body = JSON.stringify({ name, password });
+    const response = await sendOnce("/v3/auth/authenticate", { method: "POST", body });
+    startSession({ user: name, token: (await response.json()).token });
   } catch (error) {
-    if (!requiresSignIn(error) || !promptSignIn) throw error;
-    if (token === usedToken) {
-      token = null;
-      const isSignedIn =
-        !hasDeclined && (await offerSignIn(usedToken ? "Your session has expired." : ""));
-      if (!isSignedIn) throw new ApiError(401, "sign-in required");
-    }
-    return send(path, options);
+    if (!/authentication is not enabled/.test(error.message)) throw error;
+    startSession({});
   }
 }
 
-/** Sends a request for information that is optional, and so never prompts for sign-in. */
-export function peek(path, options = {}) {
-  return send(path, options);
+/** Ends the session immediately, and then revokes its token. Throws an `ApiError` if that fails. */
+export async function signOut() {
+  const { token } = currentSession();
+  startSession({ prompt: { reason: "", name: "" } });
+  const body = JSON.stringify({ token });
+  try {
+    // With `keepalive`, the request completes even if the user closes the tab.
+    await sendOnce("/v3/tokens/revoke", { method: "POST", body, token, keepalive: true });
+  } catch (error) {
+    if (!TOKEN_ERROR.test(error.message)) throw error;
+  }
+}
+
+/** Sends a request in the current session. Throws an `ApiError` on failure. */
+export async function request(path, options = {}) {
+  const session = currentSession();
+  const isWrite = ["PUT", "DELETE"].includes(options.method);
+  const signal = AbortSignal.any([session.signal, options.signal].filter(Boolean));
+  let response;
+  try {
+    response = await send(path, { ...options, signal, token: session.token });
+  } catch (error) {
+    if (session.signal.aborted) return never();
+    if (!(error instanceof ApiError)) throw error;
+    if (error.status !== 401 && !TOKEN_ERROR.test(error.message)) {
+      throw Object.assign(error, { isWrite });
+    }
+    if (!ROOT_ROUTE.test(path)) return requireSignIn(session, isWrite);
+    await checkSession();
+    throw new ApiError(403, "permission denied");
+  }
+  // A user who is identified by a client certificate does not sign in.
+  const name = response.headers.get("Callboard-User");
+  if (name && !session.token && !session.signal.aborted) {
+    const user = decodeURIComponent(name);
+    if (user !== session.user) startSession({ user });
+  }
+  return session.signal.aborted ? never() : response;
+}
+
+/** Ends the session if its token is no longer valid. This needs no quorum. */
+export async function checkSession() {
+  await request(keyUrl("", "folders&limit=1&serializable")).catch(() => {});
+}
+
+/** Ends a session whose credentials the member has rejected. The result never settles. */
+function requireSignIn(session, isWrite = false) {
+  if (!session.signal.aborted && !session.prompt) {
+    const reasons = [
+      session.token && "Your session has expired.",
+      isWrite && "Your last change was not made.",
+    ];
+    startSession({
+      prompt: { reason: reasons.filter(Boolean).join(" "), name: session.user ?? "" },
+    });
+  }
+  return never();
+}
+
+function never() {
+  return new Promise(() => {});
 }
 
 /** Sends a GET request and parses the response as JSON. */
@@ -118,54 +128,59 @@ export function nextRoute({ next }) {
 }
 
 /**
- * Watches all keys that start with `prefix`, and reconnects automatically without missing changes.
- * Runs until the required `signal` is aborted or a permanent error occurs.
+ * Watches the keys that start with `prefix` for changes after the revision `since`, and reconnects
+ * automatically. Each change is delivered once, together with the others of its revision. Runs until
+ * the required `signal` is aborted or a permanent error occurs. The error has the status 410 if the
+ * history no longer continues from the last revision that was delivered.
  *
- * Calls `handlers[type](data, id)` for each event in docs/plain-http-reference.md, `handlers.open()`
- * and `handlers.interrupted()` when a connection opens and closes, and `handlers.progress(id)` with
+ * Calls `handlers[type](data)` for each event in docs/plain-http-reference.md, `handlers.open()` and
+ * `handlers.interrupted()` when a connection opens and closes, and `handlers.progress(revision)` with
  * each revision up to which all changes have been delivered.
  */
-export async function watchKeys(prefix, { query = "", signal, handlers }) {
-  let lastId = null;
+export async function watchKeys(prefix, since, { isKeysOnly = false, signal, handlers }) {
+  const session = currentSession();
   for (let failures = 0; !signal.aborted;) {
     try {
-      const headers = { Accept: "text/event-stream", ...(lastId && { "Last-Event-ID": lastId }) };
       const stream = new AbortController();
-      const response = await request(keyUrl(prefix, `prefix&${query}`), {
-        headers,
+      const query = `prefix&since=${since}${isKeysOnly ? "&keys_only" : ""}`;
+      const response = await request(keyUrl(prefix, query), {
+        headers: { Accept: "text/event-stream" },
         signal: AbortSignal.any([signal, stream.signal]),
       });
       failures = 0;
       handlers.open?.();
+      // A new connection repeats an incomplete revision, so changes wait for the end of theirs.
+      const incomplete = [];
       for await (const event of eventsWhileHealthy(response, () => stream.abort())) {
-        if (event.id) lastId = event.id;
-        if (event.type === "error") throw new ApiError(400, JSON.parse(event.data).message);
-        if (event.type === "stale") setStale(JSON.parse(event.data).age_seconds);
-        if (event.data) handlers[event.type]?.(JSON.parse(event.data), event.id);
-        if (event.id) handlers.progress?.(event.id);
         if (signal.aborted) return;
+        const { type, id } = event;
+        const data = event.data && JSON.parse(event.data);
+        if (type === "error") {
+          if (TOKEN_ERROR.test(data.message)) return requireSignIn(session);
+          throw new ApiError(streamErrorStatus(data.message), data.message);
+        }
+        if (type === "stale") setStale(data.age_seconds);
+        if (type === "put" || type === "delete") incomplete.push({ type, data });
+        else if (data) handlers[type]?.(data);
+        if (!id) continue;
+        for (const change of incomplete.splice(0)) handlers[change.type](change.data);
+        since = Number(id);
+        handlers.progress?.(since);
       }
     } catch (error) {
       if (signal.aborted) return;
-      const isPermanent =
-        error instanceof ApiError &&
-        error.status >= 400 &&
-        error.status < 500 &&
-        error.status !== 429;
-      // If the session has expired, the next attempt prompts for sign-in.
-      const isSessionExpired = error.status === 400 && requiresSignIn(error);
-      if (isPermanent && !isSessionExpired) throw error;
+      if (!isTemporary(error)) throw error;
     }
     handlers.interrupted?.();
     await sleep(Math.min(250 * 2 ** failures++, 2000), signal);
   }
 }
 
-function requiresSignIn(error) {
-  return (
-    error.status === 401 ||
-    /user name is empty|invalid auth token|revision of auth store is old/.test(error.message)
-  );
+/** Returns the status that an error on an open stream would have had as a response. */
+function streamErrorStatus(message) {
+  if (/has been compacted/.test(message)) return 410;
+  if (/permission denied/.test(message)) return 403;
+  return /too many requests|no leader/.test(message) ? 503 : 400;
 }
 
 /** Sends a request. Without a quorum, a read is repeated on the member's local data. */
@@ -181,21 +196,14 @@ async function send(path, options) {
   }
 }
 
-async function sendOnce(path, options) {
+function sendOnce(path, { token, ...options }) {
   const headers = {
     "X-Requested-With": "XMLHttpRequest", // keeps a 401 from opening the browser's password dialog
     "Callboard-Dashboard": "1", // its watches only observe, so they do not count as watchers
     ...options.headers,
     ...(token && { Authorization: token }),
   };
-  const response = await fetchRoute(path, { ...options, headers });
-  // A user who is identified by a client certificate does not sign in.
-  const name = response.headers.get("Callboard-User");
-  if (name && !token && userName !== decodeURIComponent(name)) {
-    userName = decodeURIComponent(name);
-    dispatchEvent(new Event("identified"));
-  }
-  return response;
+  return fetchRoute(path, { ...options, headers });
 }
 
 /**
@@ -240,10 +248,4 @@ async function* serverSentEvents(body) {
   } finally {
     reader.cancel().catch(() => {});
   }
-}
-
-/** Formats a request error for display, prefixed with the failed action: "Delete failed: …". */
-export function formatError(action, error) {
-  if (error.status === 403) return `${action}: permission denied.`;
-  return `${action}: ${error.message}.`;
 }

@@ -2,15 +2,16 @@
 // member enforces them either way.
 
 import { bytesToKey, compareKeys, decodeBase64, prefixRangeEnd } from "../util/keys.js";
-import { call, currentUser } from "./client.js";
+import { call } from "./client.js";
 import { isReadingLocally } from "./quorum.js";
+import { currentUser, perSession } from "./session.js";
 
 /** How long permissions are reused before they are looked up again. */
 const CACHE_MILLISECONDS = 5000;
 /** The range end that stands for the end of the keyspace. It is also the lowest possible key. */
 const ZERO = "%00";
 
-let cached = null;
+const cache = perSession(() => ({ access: null, expires: 0 }));
 
 /** The key ranges that a user may write. */
 class WriteAccess {
@@ -54,14 +55,14 @@ const UNRESTRICTED = new WriteAccess([folderRange("")]);
  */
 export function writeAccess() {
   if (isReadingLocally()) return Promise.resolve(new WriteAccess([]));
-  const user = currentUser();
-  if (user === null) return Promise.resolve(UNRESTRICTED);
-  if (cached?.user !== user || cached.expires < Date.now()) {
-    const access = grantedRanges("WRITE").then(
+  if (currentUser() === null) return Promise.resolve(UNRESTRICTED);
+  const cached = cache();
+  if (cached.expires < Date.now()) {
+    cached.access = grantedRanges("WRITE").then(
       (ranges) => new WriteAccess(ranges),
       () => UNRESTRICTED,
     );
-    cached = { user, access, expires: Date.now() + CACHE_MILLISECONDS };
+    cached.expires = Date.now() + CACHE_MILLISECONDS;
   }
   return cached.access;
 }

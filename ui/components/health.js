@@ -1,7 +1,8 @@
 // The banner that shows a problem of the cluster in every view.
 
-import { peek } from "../api/client.js";
+import { checkSession, request } from "../api/client.js";
 import { isReadingLocally, lastCurrentTime, setQuorum } from "../api/quorum.js";
+import { currentSession } from "../api/session.js";
 import { h, update } from "../util/dom.js";
 import { formatTime } from "../util/format.js";
 import { sleep, waitUntilVisible } from "../util/wait.js";
@@ -12,29 +13,32 @@ const LOCAL_POLL_MILLISECONDS = 2000;
 /** How long a check for a quorum may take. A member without one responds only at its timeout. */
 const QUORUM_CHECK_MILLISECONDS = 3000;
 
-/** Keeps the banner in `element` up to date for as long as the page is open. */
+/**
+ * Keeps the banner in `element` up to date until the session ends. The polls also detect the end of
+ * the token, which an open stream outlives.
+ */
 export async function monitorHealth(element) {
+  const { signal, prompt } = currentSession();
   let problems = [];
-  let mayReadStatus = true;
+  let mayReadStatus = !prompt;
   let pause = new AbortController();
-  addEventListener("signedin", () => {
-    mayReadStatus = true;
+  const showNews = () => {
+    show(element, problems);
     pause.abort();
-  });
-  for (const type of ["quorumchange", "stale"]) {
-    addEventListener(type, () => {
-      show(element, problems);
-      pause.abort();
-    });
-  }
+  };
+  for (const type of ["quorumchange", "stale"]) addEventListener(type, showNews, { signal });
+  show(element, problems);
   for (;;) {
-    await waitUntilVisible(new AbortController().signal);
+    await waitUntilVisible(signal);
+    if (signal.aborted) return;
     try {
+      if (!mayReadStatus && !prompt) await checkSession();
       problems = mayReadStatus ? await loadProblems() : await checkQuorum();
     } catch (error) {
       // If the member is unreachable, another banner says so.
-      if ([401, 403].includes(error.status)) mayReadStatus = false;
+      if (error.status === 403) mayReadStatus = false;
     }
+    if (signal.aborted) return;
     show(element, problems);
     pause = new AbortController();
     await sleep(isReadingLocally() ? LOCAL_POLL_MILLISECONDS : POLL_MILLISECONDS, pause.signal);
@@ -42,7 +46,7 @@ export async function monitorHealth(element) {
 }
 
 async function loadProblems() {
-  const state = await (await peek("/cluster")).json();
+  const state = await (await request("/cluster")).json();
   const own = state.members.find(({ id }) => id === state.member_id);
   // A member that sheds load can fail the read although it has a quorum.
   if (own?.read_seconds != null) setQuorum(true);
@@ -54,7 +58,7 @@ async function loadProblems() {
 async function checkQuorum() {
   const signal = AbortSignal.timeout(QUORUM_CHECK_MILLISECONDS);
   try {
-    await peek("/readyz/linearizable_read", { signal });
+    await request("/readyz/linearizable_read", { signal });
     setQuorum(true);
   } catch (error) {
     if (error.status === 503 || signal.aborted) setQuorum(false);

@@ -1,15 +1,34 @@
 // The sign-in dialog and the account controls in the page header.
 
-import { call, currentUser, hasToken, offerSignIn, signIn, signOut } from "../api/client.js";
-import { fill, h } from "../util/dom.js";
-import { notify, openDialog } from "./widgets.js";
+import { call, signIn, signOut } from "../api/client.js";
+import { formatError } from "../api/errors.js";
+import { currentSession, currentUser, hasToken } from "../api/session.js";
+import { button, fill, h } from "../util/dom.js";
+import { drafts } from "./drafts.js";
+import { confirmAction, notify, openDialog } from "./widgets.js";
 
-/**
- * Prompts for credentials until they are accepted or the user cancels. Resolves to whether the user
- * signed in.
- */
-export async function promptSignIn(reason) {
-  let [message, typedName] = [reason, currentUser() ?? ""];
+let isPrompting = false;
+
+/** Renders what replaces the views while a user has to sign in. */
+export function signedOutPage() {
+  return h(
+    "div",
+    { class: "signed-out" },
+    h("h1", null, "You are not signed in"),
+    h("p", null, "This cluster requires authentication."),
+    button("Sign in", promptSignIn, "primary"),
+  );
+}
+
+/** Prompts for credentials until they are accepted or the user cancels. */
+export async function promptSignIn() {
+  if (isPrompting) return;
+  isPrompting = true;
+  await promptUntilAccepted(currentSession().prompt).finally(() => (isPrompting = false));
+}
+
+async function promptUntilAccepted(prompt) {
+  let [message, typedName] = [prompt.reason, prompt.name];
   for (;;) {
     const name = h("input", {
       name: "name",
@@ -35,28 +54,24 @@ export async function promptSignIn(reason) {
       h("button", { value: "", formnovalidate: true }, "Cancel"),
     ];
     const result = await openDialog("Sign in", content, buttons);
-    if (result !== "yes") {
-      showAccount(true);
-      return false;
-    }
+    if (result !== "yes") return;
     typedName = name.value;
     try {
       await signIn(typedName, password.value);
-      showAccount();
-      warnIfNoRoles(typedName);
-      return true;
+      if (hasToken()) warnIfNoRoles(typedName);
+      return;
     } catch (error) {
       message = signInErrorText(error);
     }
   }
 }
 
-function signInErrorText({ status, message }) {
-  if (status === 0) return "The member is unreachable.";
-  if (/authentication failed|invalid user ID or password/.test(message)) {
+function signInErrorText(error) {
+  if (/authentication failed|invalid user ID or password/.test(error.message)) {
     return "Incorrect username or password.";
   }
-  return `Sign-in failed: ${message}`;
+  if (error.status === 429) return "Too many attempts to sign in. Wait a minute, and try again.";
+  return formatError("Sign-in failed", error);
 }
 
 /** Explains why the dashboard is empty for a user without roles. */
@@ -70,25 +85,23 @@ async function warnIfNoRoles(name) {
   }
 }
 
-/**
- * Shows the signed-in user. If the user declined to sign in, shows a button to do so later, which
- * dispatches `signedin` on the window when it succeeds.
- */
-export function showAccount(hasDeclined = false) {
-  const name = hasDeclined ? null : currentUser();
-  const handleSignOut = () => {
-    signOut();
-    location.reload();
-  };
-  const handleSignIn = async () => {
-    if (await offerSignIn()) dispatchEvent(new Event("signedin"));
-  };
+/** Shows the current user in the page header. */
+export function showAccount() {
   fill(
     document.getElementById("account"),
-    name && [
-      h("span", { class: "user" }, name),
-      hasToken() && h("button", { class: "plain", onclick: handleSignOut }, "Sign out"),
-    ],
-    hasDeclined && h("button", { class: "primary", onclick: handleSignIn }, "Sign in"),
+    currentUser() && h("span", { class: "user" }, currentUser()),
+    hasToken() && button("Sign out", confirmSignOut, "plain"),
   );
+}
+
+async function confirmSignOut() {
+  const warning = "Your unsaved changes will be lost.";
+  if (drafts.size > 0 && !(await confirmAction("Sign out?", warning, "Sign out", true))) return;
+  drafts.clear();
+  try {
+    await signOut();
+  } catch (error) {
+    const text = `The token was not revoked (${error.message}), and stays valid until it expires.`;
+    notify(text, "error");
+  }
 }

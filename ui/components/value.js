@@ -135,8 +135,9 @@ function tokenKind(token, text, end) {
   return /^[tfn]/.test(token) ? "literal" : null;
 }
 
-/** Pretty-prints JSON. */
+/** Pretty-prints JSON. Invalid text is returned unchanged, because its tokens are unknown. */
 export function formatJson(text) {
+  if (!isJsonText(text)) return text;
   return (
     Array.from(jsonTokens(text), ([, token]) => token).join("") + (text.endsWith("\n") ? "\n" : "")
   );

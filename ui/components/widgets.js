@@ -83,6 +83,15 @@ export async function confirmAction(title, content, action, isDangerous = false)
   );
 }
 
+/** Cancels all dialogs, and removes all notifications. */
+export function closeOverlays() {
+  for (const dialog of document.querySelectorAll("dialog")) {
+    dialog.close("");
+    dialog.remove();
+  }
+  fill(document.getElementById("notices"));
+}
+
 /**
  * Shows a notification. Errors stay until they are dismissed; other kinds disappear on their own.
  */

@@ -1,6 +1,7 @@
 // The panels of the Cluster view that show the busiest clients and prefixes, and the watchers.
 
-import { formatError, peek } from "../../api/client.js";
+import { getJson } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
 import { isRoot } from "../../api/permissions.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { h, update } from "../../util/dom.js";
@@ -29,7 +30,7 @@ async function poll(element, signal) {
       // One at a time, because a browser has few connections to the member.
       const reports = [];
       for (const route of ["clients", "usage", "watchers"]) {
-        reports.push(await (await peek(`/${route}?limit=${ROWS_MAX}`, { signal })).json());
+        reports.push(await getJson(`/${route}?limit=${ROWS_MAX}`, { signal }));
       }
       const [clients, usage, watchers] = reports;
       update(
@@ -41,7 +42,7 @@ async function poll(element, signal) {
       );
     } catch (error) {
       if (signal.aborted) return;
-      if ([401, 403].includes(error.status)) return deny();
+      if (error.status === 403) return deny();
       // If the member is unreachable, the page's banner says so and the last rows stay visible.
       if (error.status !== 0) {
         update(element, h("p", { class: "error" }, formatError("Failed to load clients", error)));

@@ -2,10 +2,11 @@
 //
 // While the tab is visible, the view fetches this member's metrics every two seconds. The cluster
 // status, for which this member queries the others, is fetched every ten seconds, and as soon as the
-// metrics show another leader or a lost peer. While the diagram of actors shows another member, the
-// status is fetched every two seconds too.
+// metrics show another leader, a lost peer, or the start or end of rejections. While the diagram of
+// actors shows another member, the status is fetched every two seconds too.
 
 import { getJson, request } from "../../api/client.js";
+import { perSession } from "../../api/session.js";
 import { onConnectionChange } from "../../api/transport.js";
 import { fill, h } from "../../util/dom.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
@@ -15,8 +16,8 @@ import { Timeline } from "./graph.js";
 import { createLoadSection } from "./load.js";
 import { mailboxesOf } from "./mailboxes.js";
 import { Metrics } from "./metrics.js";
-import { countRequestTypes, measure, seriesOf } from "./series.js";
-import { showMembers, showProblems, showSummary } from "./status.js";
+import { REJECTED, countRequestTypes, measure, seriesOf } from "./series.js";
+import { showMembers, showProblems, showSummary, showUnknownStatus } from "./status.js";
 
 const POLL_MILLISECONDS = 2000;
 const STATUS_PERIODS = 5;
@@ -24,14 +25,16 @@ const STATUS_PERIODS = 5;
 const GAP_SECONDS = 12;
 
 // This state outlives the view, so the graphs are intact when the user returns.
-const timeline = new Timeline();
-let lastScrape = null; // the previous scrape
+const measurements = perSession(() => ({ timeline: new Timeline(), lastScrape: null }));
 
 /** Renders the view into `element`. */
 export function show(element) {
   const stop = new AbortController();
   const { signal } = stop;
+  const { timeline } = measurements();
   const sections = {
+    status: null, // the last response of `/cluster`, unless it is outdated
+    rejections: 0, // this member's current rate
     problems: h(
       "section",
       { class: "problems", "aria-label": "Problems" },
@@ -80,7 +83,10 @@ async function poll(sections, signal) {
     await waitUntilVisible(signal);
     const next = sleep(POLL_MILLISECONDS, signal);
     if (hasMetrics) hasMetrics = await loadMetrics(sections, signal);
-    const topology = lastScrape && topologyOf(lastScrape.now);
+    if (signal.aborted) return;
+    if (sections.status) showProblems(sections.problems, sections.status, sections.rejections);
+    const { lastScrape } = measurements();
+    const topology = lastScrape && `${topologyOf(lastScrape.now)} ${sections.rejections > 0}`;
     const isOutdated = topology !== shownTopology || (hasMetrics && sections.isStatusLost);
     const isDue = period % STATUS_PERIODS === 0 || sections.actors.needsStatus();
     if ((isOutdated || isDue) && !isLoadingStatus) {
@@ -105,7 +111,8 @@ async function loadStatus(sections, signal) {
   try {
     const state = await getJson("/cluster", { signal });
     if (signal.aborted) return;
-    showProblems(sections.problems, state);
+    sections.status = state;
+    showProblems(sections.problems, state, sections.rejections);
     showSummary(sections.facts, state);
     showMembers(sections.members, state);
     sections.members.hidden = false;
@@ -119,11 +126,12 @@ async function loadStatus(sections, signal) {
 
 /** Replaces the status with the reason why it is unknown. */
 function hideStatus(sections, error) {
-  showProblems(sections.problems, null, error);
+  sections.status = null;
+  showUnknownStatus(sections.problems, error);
   fill(sections.facts);
   sections.members.hidden = true;
   sections.actors.setStatus(null);
-  sections.isStatusLost = ![401, 403].includes(error.status);
+  sections.isStatusLost = error.status !== 403;
 }
 
 /**
@@ -131,6 +139,8 @@ function hideStatus(sections, error) {
  * this port serves no metrics.
  */
 async function loadMetrics(sections, signal) {
+  const kept = measurements();
+  const { timeline, lastScrape } = kept;
   try {
     const text = await (await request("/metrics", { signal })).text();
     const time = Date.now() / 1000;
@@ -139,7 +149,8 @@ async function loadMetrics(sections, signal) {
     const delta = seconds < GAP_SECONDS ? now.since(lastScrape.now) : null;
     // A load balancer may switch members, whose measurements must not share a graph.
     if (now.memberId !== lastScrape?.now.memberId) timeline.points = [];
-    lastScrape = { time, now };
+    kept.lastScrape = { time, now };
+    sections.rejections = REJECTED.measure({ delta, seconds }) ?? 0;
     const series = seriesOf(now);
     timeline.add({
       time,
@@ -155,8 +166,9 @@ async function loadMetrics(sections, signal) {
     });
   } catch (error) {
     if (!signal.aborted) sections.load.update(null, error);
+    sections.rejections = 0;
     sections.actors.setScrape(null);
-    return ![401, 403, 404].includes(error.status);
+    return ![403, 404].includes(error.status);
   }
   return true;
 }

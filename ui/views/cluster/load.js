@@ -1,6 +1,7 @@
 // Renders the load on the member that serves the dashboard: graphs, requests by type, and actor
 // mailboxes.
 
+import { formatError } from "../../api/errors.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { fill, h, update } from "../../util/dom.js";
 import { formatRate } from "../../util/format.js";
@@ -78,10 +79,12 @@ export function createLoadSection(timeline) {
   };
 }
 
-function errorText({ status, message }) {
-  if (status === 404) return "Metrics are served only on listen-metrics-urls, not on this port.";
-  if (status === 401 || status === 403) return "Only the root user can view metrics.";
-  return `Failed to load metrics: ${message}`;
+function errorText(error) {
+  const reasons = {
+    403: "Only the root user can view metrics.",
+    404: "Metrics are served only on listen-metrics-urls, not on this port.",
+  };
+  return reasons[error.status] ?? formatError("Failed to load metrics", error);
 }
 
 function renderStat(series, timeline) {

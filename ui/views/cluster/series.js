@@ -39,6 +39,18 @@ const latency = (metric, selector, quantile = 0.99) => ({
   measure: ({ delta }) => delta?.quantile(metric, quantile, selector),
 });
 
+/** The rate of requests and connections that this member rejects because of overload. */
+export const REJECTED = {
+  label: "Rejected",
+  note: "limit exceeded or mailbox full",
+  ...rate([
+    "callboard_requests_refused_total",
+    "callboard_connections_refused_total",
+    "callboard_mailbox_rejected_total",
+  ]),
+  levelOf: isAbove(0),
+};
+
 const STATS = [
   {
     label: "Key changes",
@@ -78,16 +90,7 @@ const STATS = [
     note: "each carries multiple watches",
     ...value("etcd_debugging_mvcc_watch_stream_total"),
   },
-  {
-    label: "Rejected",
-    note: "limit exceeded",
-    ...rate([
-      "callboard_requests_refused_total",
-      "callboard_connections_refused_total",
-      "callboard_responses_refused_total",
-    ]),
-    levelOf: isAbove(0),
-  },
+  REJECTED,
 ];
 const PEER_ROUND_TRIP = {
   label: "Peer round trip",

@@ -1,6 +1,7 @@
 // Renders the response of `/cluster`: problems and the commands that fix them, a cluster summary,
 // and the members.
 
+import { formatError } from "../../api/errors.js";
 import { copyText } from "../../components/clipboard.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { h, svg, update } from "../../util/dom.js";
@@ -9,6 +10,7 @@ import {
   formatDuration,
   formatNumber,
   formatPercent,
+  formatRate,
   formatSize,
   formatTime,
 } from "../../util/format.js";
@@ -30,36 +32,41 @@ const REPLICA_LAG_WARNING = 10;
 /** The age in seconds from which a backup is overdue. */
 const BACKUP_AGE_WARNING = 300;
 
-/** Renders the problems, most urgent first, or the error that prevented the check. */
-export function showProblems(element, state, error) {
-  if (error) {
-    const reasons = {
-      401: "Sign in to view the cluster status.",
-      403: "You do not have permission to view the cluster status.",
-    };
-    const reason = reasons[error.status] ?? `Failed to load the cluster status: ${error.message}`;
-    update(element, h("p", { class: "verdict warning" }, reason));
-    return;
-  }
+/** Renders the error that prevented the check for problems. */
+export function showUnknownStatus(element, error) {
+  const reason =
+    error.status === 403
+      ? "You do not have permission to view the cluster status."
+      : formatError("Failed to load the cluster status", error);
+  update(element, h("p", { class: "verdict warning" }, reason));
+}
+
+/**
+ * Renders the problems, most urgent first. `rejections` is this member's rate of rejections, which
+ * can be more recent than the status.
+ */
+export function showProblems(element, state, rejections) {
   const [advice, urgent] = [true, false].map((isAdvice) =>
     state.problems.filter(({ severity }) => (severity === "advice") === isAdvice),
   );
-  const isComplete = state.not_known.length === 0;
   update(
     element,
-    state.healthy &&
-      h(
-        "p",
-        { class: `verdict ${isComplete ? "good" : ""}` },
-        isComplete
-          ? "The cluster is healthy."
-          : "No problems found, but some checks could not run.",
-      ),
+    state.healthy && verdict(state, rejections),
     urgent.map(problemCard),
     state.not_known.map((missing) => h("p", { class: "muted" }, `Unknown: ${missing}`)),
     advice.length > 0 &&
       h("details", null, h("summary", null, `Advice (${advice.length})`), advice.map(problemCard)),
   );
+}
+
+function verdict(state, rejections) {
+  if (rejections > 0) {
+    const text = `This member is overloaded, and rejects requests at ${formatRate(rejections)}.`;
+    return h("p", { class: "verdict warning" }, text);
+  }
+  return state.not_known.length === 0
+    ? h("p", { class: "verdict good" }, "The cluster is healthy.")
+    : h("p", { class: "verdict" }, "No problems found, but some checks could not run.");
 }
 
 function problemCard({ severity, message, explanation, steps }) {

@@ -1,6 +1,6 @@
 // The Copy menu, which copies a key, its value, or a shell command that reads it.
 
-import { currentUser, hasToken } from "../../api/client.js";
+import { currentUser, hasToken } from "../../api/session.js";
 import { BASE_PATH } from "../../api/transport.js";
 import { copyText } from "../../components/clipboard.js";
 import { menuButton } from "../../components/widgets.js";
@@ -10,7 +10,7 @@ import { decodeUtf8, displayBytes, keyToBytes } from "../../util/keys.js";
  * Quotes bytes as a single shell word: POSIX syntax for text, bash and zsh syntax for binary data.
  * Returns `null` if they contain a NUL byte, which no argument can.
  */
-export function shellQuote(bytes) {
+function shellQuote(bytes) {
   if (bytes.includes(0)) return null;
   const text = decodeUtf8(bytes);
   if (text !== null && text === displayBytes(bytes)) {
@@ -33,25 +33,23 @@ export function curlCommand(key, isFolder) {
   return words.filter(Boolean).join(" ");
 }
 
-/** Returns the equivalent `callboard` command, or `null` if the key cannot be quoted. */
-export function callboardCommand(key, isFolder) {
+/**
+ * Returns a `callboard` command for a key or folder, with this member and the current user. Returns
+ * `null` if the key cannot be quoted.
+ */
+export function callboardCommand(command, key, ...options) {
   const name = shellQuote(keyToBytes(key));
   if (name === null) return null;
-  const command = isFolder ? "ls" : "get";
   const words = [
     "callboard",
     command,
-    endpointsOption(),
+    !BASE_PATH && `--endpoints=${location.origin}`, // gRPC cannot go through a sub-path
     ...userOption("--user"),
+    ...options,
     key.startsWith("-") && "--",
     key && name,
   ];
   return words.filter(Boolean).join(" ");
-}
-
-/** Returns the CLI's option for this member, or `null` under a sub-path, where gRPC cannot go. */
-export function endpointsOption() {
-  return BASE_PATH ? null : `--endpoints=${location.origin}`;
 }
 
 function userOption(option) {
@@ -66,7 +64,7 @@ function quoteText(text) {
 export function copyMenu(key, isFolder, valueText = () => null) {
   return menuButton("Copy", () => {
     const text = decodeUtf8(keyToBytes(key)) ?? displayBytes(keyToBytes(key));
-    const callboard = callboardCommand(key, isFolder);
+    const callboard = callboardCommand(isFolder ? "ls" : "get", key);
     return [
       key && [isFolder ? "Folder" : "Key", () => copyText(text, isFolder ? "Folder" : "Key")],
       valueText() !== null && ["Value", () => copyText(valueText(), "Value")],

@@ -1,48 +1,25 @@
 // The text editor for values. It always shows a diff before saving, and never overwrites a
 // concurrent change that the user has not seen.
 
-import { formatError } from "../../api/client.js";
-import { readKey, writeKey } from "../../api/kv.js";
+import { formatError } from "../../api/errors.js";
+import { readKey, readLease, writeKey } from "../../api/kv.js";
 import { renderDiff, renderTextDiff } from "../../components/diff.js";
+import { drafts } from "../../components/drafts.js";
 import { formatJson, inspect, isJsonText } from "../../components/value.js";
-import { confirmAction, notify } from "../../components/widgets.js";
+import { confirmAction, notify, openDialog } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
-import { diffLines, splitLines } from "../../util/myers.js";
+import { formatDuration } from "../../util/format.js";
+import { ValueField, hasLines } from "./value-field.js";
 
-/** Unsaved edits by key. They persist while the user views other keys. */
-const drafts = new Map();
 const encoder = new TextEncoder();
-
-addEventListener("beforeunload", (event) => {
-  if (drafts.size > 0) event.preventDefault();
-});
 
 /** Returns whether a key has unsaved edits. */
 export function hasDraft(key) {
-  return drafts.has(key);
+  return drafts.has(draftName(key));
 }
 
-/**
- * Restores the original line endings in edited text, because a textarea normalizes them to `\n`.
- * Added lines get the most common line ending.
- */
-export function restoreLineEndings(original, edited) {
-  const [before, after] = [splitLines(original), splitLines(edited)];
-  const endOf = (line) => line.match(/(\r\n|\r|\n)?$/)[0];
-  const counts = new Map();
-  for (const line of before) {
-    if (endOf(line)) counts.set(endOf(line), (counts.get(endOf(line)) ?? 0) + 1);
-  }
-  if (counts.size === 0 || (counts.size === 1 && counts.has("\n"))) return edited;
-  const [commonEnding] = [...counts].reduce((most, other) => (other[1] > most[1] ? other : most));
-  const text = (line) => line.slice(0, line.length - endOf(line).length);
-  const ends = after.map((line) => endOf(line) && commonEnding);
-  for (const { kind, before: old, after: now } of diffLines(before.map(text), after.map(text))) {
-    if (kind === " " && ends[now]) ends[now] = endOf(before[old]) || commonEnding;
-  }
-  const result = after.map((line, index) => text(line) + ends[index]).join("");
-  // A `\r` followed by an empty line that ends in `\n` would merge into one line ending.
-  return result.replace(/\r\n?/g, "\n") === edited ? result : edited.replaceAll("\n", commonEnding);
+function draftName(key) {
+  return `edit ${key}`;
 }
 
 /**
@@ -51,43 +28,51 @@ export function restoreLineEndings(original, edited) {
  */
 export class Editor {
   constructor(key, value, close) {
-    const draft = drafts.get(key);
+    const draft = drafts.get(draftName(key));
     this.key = key;
-    this.base = draft?.base ?? value; // the value that the edit is based on
-    this.lineEndingSource = this.base.text; // the text whose line endings are preserved
+    this.sent = draft?.sent ?? new Set(); // texts that may have been saved without a response
     this.latest = value;
     this.close = close;
     this.element = h("div", { class: "editor" });
     this.notice = h("div", { role: "alert" });
     this.warning = h("p", { class: "warning", role: "status" });
-    this.field = h("textarea", {
-      "aria-label": "Value",
-      class: "mono",
-      spellcheck: "false",
-      autocapitalize: "off",
-      autocomplete: "off",
-      value: draft?.text ?? value.text,
-      oninput: () => this.saveDraft(),
-      onkeydown: (event) => this.handleKey(event),
-    });
+    this.leaseNote = h("span", { class: "muted" });
+    this.input = new ValueField(
+      draft?.text ?? value.text,
+      { "aria-label": "Value", onkeydown: (event) => this.handleKey(event) },
+      () => this.saveDraft(),
+    );
+    this.field = this.input.element;
+    this.setBase(draft?.base ?? value);
     this.showTextArea();
-    this.showNotice();
   }
 
   /** The edited value. If the user changed nothing, it is identical to the original. */
   get text() {
-    return this.isChanged
-      ? restoreLineEndings(this.lineEndingSource, this.field.value)
-      : this.base.text;
+    return this.input.text;
   }
 
   get isChanged() {
-    return this.field.value !== this.base.text.replace(/\r\n?/g, "\n");
+    return this.text !== this.base.text;
+  }
+
+  /** Sets the value that the edit is based on. Its `revision` is `null` if the key is gone. */
+  async setBase(base) {
+    this.base = base;
+    const keepsLease = base.lease && base.revision !== null;
+    fill(this.leaseNote, keepsLease ? "The key keeps its lease." : null);
+    if (!keepsLease) return;
+    // The TTL can no longer be looked up once it is needed to recreate the key.
+    base.ttl ||= (await readLease(base.lease))?.granted;
+    if (base.ttl && base === this.base) {
+      fill(this.leaseNote, `The key keeps its lease, with a TTL of ${formatDuration(base.ttl)}.`);
+    }
   }
 
   saveDraft() {
-    if (this.isChanged) drafts.set(this.key, { text: this.field.value, base: this.base });
-    else drafts.delete(this.key);
+    const { text, base, sent } = this;
+    if (text !== base.text) drafts.set(draftName(this.key), { text, base, sent });
+    else drafts.delete(draftName(this.key));
     clearTimeout(this.validateTimer);
     this.validateTimer = setTimeout(() => this.validate(), 300);
   }
@@ -99,11 +84,23 @@ export class Editor {
     }
   }
 
+  get looksLikeJson() {
+    return this.base.format === "json" || /^\s*[[{]/.test(this.field.value);
+  }
+
+  format() {
+    const text = this.field.value;
+    if (!isJsonText(text)) notify("The text is not valid JSON, so it was not formatted.");
+    const formatted = formatJson(text);
+    if (formatted !== text) this.input.replace(formatted);
+    this.field.focus();
+  }
+
   /** Shows a warning if the text looks like JSON but does not parse. */
   validate() {
     const text = this.field.value;
     let problem = "";
-    if (this.base.format === "json" || /^\s*[[{]/.test(text)) {
+    if (this.looksLikeJson) {
       try {
         JSON.parse(text);
       } catch (error) {
@@ -116,15 +113,39 @@ export class Editor {
   /** Receives the latest value after any change to the key, or `null` if it was deleted. */
   update(value) {
     this.latest = value;
-    if (!this.isSaving) this.showNotice();
+    if (this.isSaving) return;
+    if (this.adoptOwnSave()) {
+      notify(`Saved as revision ${value.revision}.`);
+      if (!this.isChanged) return this.end();
+      this.showTextArea();
+    }
+    this.showNotice();
   }
 
-  /** Shows a notice if another client has changed the key since the edit began. */
+  /** Bases the edit on the latest value if an earlier save wrote it. Returns whether one did. */
+  adoptOwnSave() {
+    const { latest } = this;
+    if (!latest || latest.revision === this.base.revision || !this.sent.has(latest.text)) {
+      return false;
+    }
+    this.sent.clear();
+    this.setBase(latest);
+    this.saveDraft();
+    return true;
+  }
+
+  /** Says what has happened to the key since the edit began. */
+  describeConflict() {
+    if (this.latest) return "another client modified this key";
+    // A lease ends in the same way whether it expires or is revoked.
+    return this.base.lease ? "this key expired or was deleted" : "another client deleted this key";
+  }
+
+  /** Shows a notice if the key has changed since the edit began. */
   showNotice() {
     const hasConflict = revisionOf(this.latest) !== this.seen;
-    const text = hasConflict
-      ? `Another client ${this.latest ? "modified" : "deleted"} this key while you were editing. `
-      : "";
+    const cause = this.describeConflict().replace(/^./, (first) => first.toUpperCase());
+    const text = hasConflict ? `${cause} while you were editing. ` : "";
     // Leave an unchanged notice in place, so that its button is not replaced during a click.
     if (this.notice.firstChild?.data === (text || undefined)) return;
     this.notice.className = hasConflict ? "conflict-notice" : "";
@@ -134,22 +155,17 @@ export class Editor {
   /** Shows the text area. */
   showTextArea() {
     this.seen = this.base.revision;
-    const format = () => {
-      this.field.value = formatJson(this.field.value);
-      this.saveDraft();
-      this.field.focus();
-    };
-    const isContainer = /^\s*[[{]/.test(this.field.value) && isJsonText(this.field.value);
     const buttons = [
       button("Save…", () => this.showDiff(), "primary"),
-      isContainer && button("Format", format),
+      this.looksLikeJson && button("Format", () => this.format()),
       button("Cancel", () => this.discard()),
-      this.base.lease && h("span", { class: "muted" }, "The key keeps its lease."),
+      this.leaseNote,
     ];
     fill(
       this.element,
       this.notice,
       this.field,
+      this.input.note,
       this.warning,
       h("div", { class: "buttons" }, buttons),
     );
@@ -164,7 +180,7 @@ export class Editor {
       return;
     }
     this.validate();
-    const save = button("Save", () => this.save(this.base), "primary");
+    const save = button("Save", () => this.save(), "primary");
     const buttons = h(
       "div",
       { class: "buttons" },
@@ -183,35 +199,33 @@ export class Editor {
     save.focus();
   }
 
-  /**
-   * Saves the text if the key still has the revision of `seen`, the value that the user last saw.
-   * That revision is `null` if the key did not exist.
-   */
-  async save(seen) {
+  /** Saves the text if the key still has the revision of the base. */
+  async save() {
+    const { text, base } = this;
+    const hasLostLease = base.lease && base.revision === null;
+    const ttl = hasLostLease ? await promptTtl(base.ttl) : 0;
+    if (ttl === null) return this.showTextArea();
     this.isSaving = true;
-    for (const element of this.element.querySelectorAll("button")) element.disabled = true;
+    this.sent.add(text);
+    for (const element of this.element.querySelectorAll(".buttons button")) element.disabled = true;
     try {
-      const revision = await writeKey(
-        this.key,
-        encoder.encode(this.text),
-        seen.revision,
-        seen.lease,
-      );
-      if (revision !== null) {
-        notify(`Saved as revision ${revision}.`);
-        this.end();
-        return;
+      const lease = hasLostLease ? null : base.lease;
+      const written = await writeKey(this.key, encoder.encode(text), base.revision, lease, ttl);
+      if (written) {
+        notify(`Saved as revision ${written.revision}.`);
+        return this.end();
       }
+      this.sent.delete(text);
       this.latest = await readKey(this.key);
       if (this.latest) Object.assign(this.latest, inspect(this.latest.bytes));
+      if (this.adoptOwnSave()) return this.save();
       this.showConflict();
     } catch (error) {
       notify(formatError("Save failed", error), "error");
       this.showTextArea();
-    } finally {
-      this.isSaving = false;
     }
-    this.showNotice();
+    this.isSaving = false;
+    this.update(this.latest);
   }
 
   /** Shows both versions and lets the user resolve the conflict. */
@@ -222,13 +236,15 @@ export class Editor {
     // revision and lease are adopted.
     const base = theirs?.isText
       ? theirs
-      : { ...this.base, revision: revisionOf(theirs), lease: theirs?.lease };
+      : { ...this.base, revision: revisionOf(theirs), ...(theirs && { lease: theirs.lease }) };
     const accept = (then) => () => {
-      this.base = base;
-      if (/[\r\n]/.test(base.text)) this.lineEndingSource = base.text;
+      this.setBase(base);
+      if (theirs?.isText && hasLines(base.text)) this.input.useLineEndingsOf(base.text);
       this.saveDraft();
       then();
     };
+    const hasOtherExpiry = theirs && Boolean(theirs.lease) !== Boolean(this.base.lease);
+    const expiry = theirs?.lease ? "now has a lease or TTL" : "no longer expires";
     const mine = encoder.encode(this.text);
     const buttons = [
       button(
@@ -238,7 +254,7 @@ export class Editor {
       ),
       button(
         "Keep mine",
-        accept(() => this.save(base)),
+        accept(() => this.save()),
       ),
       button(theirs ? "Keep theirs" : "Leave it deleted", () => this.end()),
     ];
@@ -246,11 +262,9 @@ export class Editor {
     fill(
       this.element,
       this.notice,
-      h(
-        "h2",
-        { role: "alert" },
-        `Conflict: another client ${theirs ? "modified" : "deleted"} this key`,
-      ),
+      h("h2", { role: "alert" }, `Conflict: ${this.describeConflict()}`),
+      hasOtherExpiry &&
+        h("p", { class: "warning" }, `The key ${expiry}, whichever version you keep.`),
       theirs && [h("h3", null, "Their change"), renderDiff(this.base.bytes, theirs.bytes)],
       h("h3", null, theirs ? "Your version compared with theirs" : "Your version"),
       renderDiff(theirs && theirs.bytes, mine),
@@ -269,9 +283,27 @@ export class Editor {
   }
 
   end() {
-    drafts.delete(this.key);
+    drafts.delete(draftName(this.key));
     this.close();
   }
+}
+
+/**
+ * Prompts for the TTL of a key that has lost its lease. Resolves to seconds, to 0 for a permanent
+ * key, or to `null` if the user cancels.
+ */
+async function promptTtl(earlier) {
+  const field = h("input", { type: "number", min: "1", required: true, value: earlier || "" });
+  const content = [
+    h("p", null, "The key had a lease or TTL. Saving creates it again, and nothing renews it."),
+    h("label", null, "TTL in seconds", field),
+  ];
+  const choice = await openDialog("Should the key expire?", content, [
+    h("button", { value: "ttl", class: "primary" }, "Save with this TTL"),
+    h("button", { value: "permanent", formnovalidate: true }, "Save permanently"),
+    h("button", { value: "", formnovalidate: true }, "Cancel"),
+  ]);
+  return choice === "ttl" ? Number(field.value) : choice === "permanent" ? 0 : null;
 }
 
 function revisionOf(value) {

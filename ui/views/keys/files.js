@@ -1,7 +1,8 @@
 // Downloads values as files, and uploads files as values.
 
-import { formatError } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
 import { readKey, writeKey } from "../../api/kv.js";
+import { currentSession } from "../../api/session.js";
 import { confirmAction, notify } from "../../components/widgets.js";
 import { h } from "../../util/dom.js";
 import { formatCount, formatSize } from "../../util/format.js";
@@ -18,13 +19,14 @@ export function download(key, bytes) {
   setTimeout(() => URL.revokeObjectURL(url), 60_000);
 }
 
-/** Opens the file picker. Resolves to an empty array if the user cancels. */
+/** Opens the file picker. Resolves to an empty array if the user cancels or the session ends. */
 export function chooseFiles(allowsMultiple = false) {
+  const { signal } = currentSession();
   return new Promise((resolve) => {
     const input = h("input", {
       type: "file",
       multiple: allowsMultiple,
-      onchange: () => resolve(Array.from(input.files)),
+      onchange: () => resolve(signal.aborted ? [] : Array.from(input.files)),
       oncancel: () => resolve([]),
     });
     input.click();
@@ -38,9 +40,10 @@ export async function uploadFiles(folder) {
   for (const file of files) {
     const key = folder + textToKey(file.name);
     try {
-      if ((await writeKey(key, file, null)) !== null || (await replaceWithFile(key, file))) {
-        stored++;
-      }
+      const isStored =
+        (await writeKey(key, file, null)) ??
+        (await replaceWithFile(key, file, await readKey(key, { isHead: true })));
+      if (isStored) stored++;
     } catch (error) {
       notify(formatError(`Failed to upload ${file.name}`, error), "error");
     }
@@ -48,14 +51,13 @@ export async function uploadFiles(folder) {
   if (stored > 0) notify(`${formatCount(stored, "file")} uploaded.`);
 }
 
-/** Replaces the value of an existing key with a file, after confirmation. */
-export async function replaceWithFile(key, file) {
-  const current = await readKey(key, { isHead: true });
+/** Replaces a value with a file, after confirmation, if the key is still the version `current`. */
+export async function replaceWithFile(key, file, current) {
   const text =
     `The value of ${displayKey(key)} (${formatSize(current?.size ?? 0)}) ` +
     `will be replaced with ${file.name} (${formatSize(file.size)}).`;
   if (!(await confirmAction("Replace the value?", text, "Replace"))) return false;
-  const revision = await writeKey(key, file, current ? current.revision : null, current?.lease);
-  if (revision === null) throw new Error("another client modified the key");
+  const written = await writeKey(key, file, current ? current.revision : null, current?.lease);
+  if (!written) throw new Error("the key has changed in the meantime. Review it and try again");
   return true;
 }

@@ -1,14 +1,16 @@
 // The detail pane for a folder: its contents or its history, and its actions.
 
-import { formatError, keyUrl, request } from "../../api/client.js";
+import { getJson, keyUrl } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
+import { deleteFolder } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
 import { copyText } from "../../components/clipboard.js";
 import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
-import { ancestorsOf, displayKey, keyToBytes } from "../../util/keys.js";
+import { ancestorsOf, displayKey } from "../../util/keys.js";
 import { folderRoute } from "../../util/routes.js";
-import { copyMenu, endpointsOption, shellQuote } from "./copy-menu.js";
+import { callboardCommand, copyMenu } from "./copy-menu.js";
 import { uploadFiles } from "./files.js";
 import { FolderTable } from "./folder-table.js";
 import { TITLE_ID, header, tabs } from "./header.js";
@@ -36,7 +38,7 @@ export class FolderPane {
       element,
       header(key, true, actions),
       this.count,
-      watchersLine(key, true, this.stop.signal),
+      watchersLine(key, true, this.stop.signal, this.history),
       this.note,
       tabs(
         "Folder details",
@@ -82,24 +84,33 @@ export class FolderPane {
     this.history?.showChangedNotice(last.revision);
   }
 
+  /** Deletes the keys, but only if they are still those whose count the user has confirmed. */
   async delete() {
-    if (!(await this.confirmDeletion(this.keys))) return;
     try {
-      const response = await request(keyUrl(this.key, "prefix"), { method: "DELETE" });
-      const { revision, deleted } = await response.json();
-      const name = shellQuote(keyToBytes(this.key));
-      const words = ["callboard revert", endpointsOption(), name, `--to ${revision - 1}`];
-      const command = words.filter(Boolean).join(" ");
-      const undo = name && [
-        ` To restore ${deleted === 1 ? "it" : "them"}, run: `,
-        h("code", null, command),
-        " ",
-        button("Copy", () => copyText(command, "Command")),
-      ];
-      fill(this.note, h("p", null, `${formatCount(deleted, "key")} deleted.`, undo));
+      const { signal } = this.stop;
+      const seen = await getJson(keyUrl(this.key, "folders&limit=1"), { signal });
+      if (!(await this.confirmDeletion(seen.keys))) return;
+      const result = await deleteFolder(this.key, seen.revision);
+      if (!result) throw new Error("the folder has changed. Review it and try again");
+      // Nothing is left to delete if the request was repeated after a lost response.
+      this.showDeleted(result.deleted, result.deleted > 0 ? result.revision - 1 : seen.revision);
     } catch (error) {
-      notify(formatError("Delete failed", error), "error");
+      if (error.name !== "AbortError") notify(formatError("Delete failed", error), "error");
     }
+  }
+
+  /** Reports a deletion, with the command that goes back to the revision `before`. */
+  showDeleted(count, before) {
+    const command = callboardCommand("revert", this.key, `--to ${before}`);
+    const undo = command && [
+      " To undo that, run: ",
+      h("code", null, command),
+      " ",
+      button("Copy", () => copyText(command, "Command")),
+      " Keys that had a lease or TTL stay deleted.",
+    ];
+    const text = count > 0 ? `${formatCount(count, "key")} deleted.` : "The keys were deleted.";
+    fill(this.note, h("p", null, text, undo));
   }
 
   confirmDeletion(keys) {

@@ -1,6 +1,7 @@
 // The live table of a folder's subfolders and keys, one page at a time.
 
-import { ApiError, formatError, getJson, keyUrl, nextRoute } from "../../api/client.js";
+import { getJson, keyUrl, nextRoute } from "../../api/client.js";
+import { formatError, isTemporary } from "../../api/errors.js";
 import { revisionTimes } from "../../api/revisions.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { button, h, update } from "../../util/dom.js";
@@ -79,9 +80,7 @@ export class FolderTable {
   tick() {
     if (document.hidden || this.isLoading) return;
     if (this.error) {
-      const { status } = this.error;
-      const isRejected = this.error instanceof ApiError && status >= 400 && status < 500;
-      if (!isRejected || status === 429) this.load();
+      if (isTemporary(this.error)) this.load();
       return;
     }
     const ttls = this.page.entries.flatMap((entry) => entry.ttl ?? []);

@@ -1,12 +1,12 @@
 // The History tab: the changes to a key or a folder, with their users and differences.
 
 import { readChanges } from "../../api/changes.js";
-import { formatError } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
 import { readKey, writeKey } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
 import { renderDiff } from "../../components/diff.js";
 import { confirmAction, enable, notify } from "../../components/widgets.js";
-import { button, fill, h } from "../../util/dom.js";
+import { button, fill, h, update } from "../../util/dom.js";
 import { formatSize, formatTime } from "../../util/format.js";
 import { displayKey, displayText } from "../../util/keys.js";
 import { download } from "./files.js";
@@ -33,11 +33,23 @@ function endMessage({ isTracked, compactRevision }, oldest, isFolder) {
   ];
 }
 
+/** Warns if only one of two versions expires. `checkbox` chooses to keep the current lease. */
+function describeExpiry(earlier, current, checkbox) {
+  if (Boolean(earlier.lease) === Boolean(current?.lease)) return null;
+  const warning = (text) => h("p", { class: "warning" }, text);
+  if (earlier.lease) return warning("The key had a lease or TTL then, but will not expire.");
+  return [
+    warning("The key has a lease or TTL now, but was permanent then, and will be again."),
+    h("label", { class: "choice" }, checkbox, "Keep the lease or TTL instead"),
+  ];
+}
+
 /** Renders the history of a key or folder into `element`. */
 export class KeyHistory {
   constructor(key, isFolder = false) {
     this.key = key;
     this.isFolder = isFolder;
+    this.rejections = new Map();
     this.changedNotice = h("p", { role: "status" });
     this.list = h("ol", { class: "changes", "aria-label": "Changes" });
     this.footer = h("p", { class: "muted", role: "status" });
@@ -68,6 +80,16 @@ export class KeyHistory {
     }
   }
 
+  /** Marks the versions that watchers reject. `rejections` maps revisions to their names. */
+  markRejected(rejections) {
+    this.rejections = rejections;
+    for (const mark of this.list.querySelectorAll(".rejection")) {
+      const names = rejections.get(Number(mark.dataset.revision));
+      mark.hidden = !names;
+      update(mark, names && `rejected by ${names.map(displayText).join(", ")}`);
+    }
+  }
+
   async showMore() {
     const { shown } = this;
     fill(this.footer, "Loading…");
@@ -81,6 +103,7 @@ export class KeyHistory {
         shown.oldest = change;
         shown.newestRevision ||= change.revision;
       }
+      this.markRejected(this.rejections);
       this.showChangedNotice(shown.changedRevision);
       fill(
         this.footer,
@@ -113,6 +136,7 @@ export class KeyHistory {
         `revision ${revision}`,
         after && ` · ${formatSize(after.bytes.length)}`,
       ),
+      h("span", { class: "rejection bad", "data-revision": revision }),
     );
     const details = h(
       "details",
@@ -154,32 +178,19 @@ export class KeyHistory {
     try {
       const current = await readKey(key);
       const difference = renderDiff(current && current.bytes, earlier.bytes);
-      const warning =
-        earlier.lease && !current?.lease
-          ? h("p", { class: "warning" }, "The key had a lease or TTL then, but will not expire.")
-          : null;
-      if (
-        !(await confirmAction(
-          `Restore the value from revision ${earlier.revision}?`,
-          [warning, difference],
-          "Restore",
-        ))
-      ) {
-        return;
-      }
-      const revision = await writeKey(
-        key,
-        earlier.bytes,
-        current ? current.revision : null,
-        current?.lease,
-      );
-      if (revision === null) {
+      const keepsLease = h("input", { type: "checkbox", checked: Boolean(earlier.lease) });
+      const title = `Restore the value from revision ${earlier.revision}?`;
+      const content = [describeExpiry(earlier, current, keepsLease), difference];
+      if (!(await confirmAction(title, content, "Restore"))) return;
+      const lease = keepsLease.checked ? current?.lease : null;
+      const written = await writeKey(key, earlier.bytes, current ? current.revision : null, lease);
+      if (!written) {
         notify(
           "Restore failed: another client modified the key. Review it and try again.",
           "error",
         );
       } else {
-        notify(`Restored as revision ${revision}.`);
+        notify(`Restored as revision ${written.revision}.`);
       }
       this.restart();
     } catch (error) {

@@ -120,12 +120,13 @@ export function show(element, route) {
       start();
       pane.load?.();
       linkNewKey();
-      // Stop if sign-in is required: the view is recreated afterwards.
-      return tree.root.error?.status === 401 ? null : revision;
+      search.refresh();
+      return revision;
     },
     apply(changes) {
       tree.apply(changes);
       pane.apply(changes);
+      search.apply(changes);
       // The selected item may have just been created.
       if (selected.isMissing && changes.some(({ key }) => key.startsWith(selected.key))) reveal();
     },

@@ -1,7 +1,8 @@
 // The detail pane for a key: its value, metadata and actions, updated live.
 
-import { ApiError, formatError } from "../../api/client.js";
-import { deleteKey, leaseSecondsLeft, readKey } from "../../api/kv.js";
+import { ApiError } from "../../api/client.js";
+import { formatError, isTemporary } from "../../api/errors.js";
+import { deleteKey, readKey, readLease } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
 import { revisionTimes } from "../../api/revisions.js";
 import { highlightNewLines } from "../../components/diff.js";
@@ -61,7 +62,7 @@ export class KeyPane {
       element,
       header(key, false, actions),
       this.facts,
-      watchersLine(key, false, this.stop.signal),
+      watchersLine(key, false, this.stop.signal, this.history),
       tabs(
         "Key details",
         ["Value", keyRoute(key), !isHistory],
@@ -145,12 +146,15 @@ export class KeyPane {
     this.showButtons();
     fill(this.body, this.editor.element);
     this.editor.field.focus({ preventScroll: true });
+    this.editor.update(this.current); // the key may have changed since its draft was made
   }
 
+  /** Replaces the value, but only if the version that was displayed is still current. */
   async replace() {
+    const seen = this.current;
     const [file] = await chooseFiles();
     try {
-      if (file && (await replaceWithFile(this.key, file))) notify("Value replaced.");
+      if (file && (await replaceWithFile(this.key, file, seen))) notify("Value replaced.");
     } catch (error) {
       notify(formatError("Replace failed", error), "error");
     }
@@ -170,7 +174,7 @@ export class KeyPane {
       return;
     }
     try {
-      if ((await deleteKey(this.key, revision)) === null) {
+      if (!(await deleteKey(this.key, revision))) {
         notify("Delete failed: another client modified the key. Review it and try again.", "error");
       }
     } catch (error) {
@@ -236,8 +240,8 @@ export class KeyPane {
     let end = null;
     for (let second = 0; this.current === value && !this.stop.signal.aborted; second++) {
       if (second % 10 === 0) {
-        const left = await leaseSecondsLeft(value.lease);
-        end = left === null ? null : Date.now() + left * 1000;
+        const lease = await readLease(value.lease);
+        end = lease && Date.now() + lease.remaining * 1000;
       }
       const left = end && Math.max(0, Math.round((end - Date.now()) / 1000));
       element.textContent = this.leaseText =
@@ -248,14 +252,14 @@ export class KeyPane {
   }
 
   showError(error) {
-    if (error.status === 0 || error.status >= 500) {
+    if (isTemporary(error)) {
       setTimeout(() => this.stop.signal.aborted || this.load(), 1000);
       if (this.current !== undefined) return;
     }
     const text =
       error.status === 403
         ? "You do not have permission to read this key."
-        : `Failed to load: ${error.message}.`;
+        : formatError("Failed to load", error);
     if (this.editor) return; // keep the draft visible; saving reports the error
     this.current = undefined; // so that the next successful read replaces the error
     this.showButtons();

@@ -14,10 +14,10 @@ const RETRY_MILLISECONDS = 1000;
 /**
  * Watches for changes until `close()` is called.
  *
- * `refresh()` reloads everything visible and resolves to its revision, or to `null` to stop
- * watching. It is called initially and whenever changes may have been missed. `apply(changes)`
- * receives each batch. `watched()` returns the key or folder of most interest: if the user cannot
- * read all keys, its outermost readable ancestor is watched.
+ * `refresh()` reloads everything visible and resolves to its revision. It is called initially and
+ * whenever changes may have been missed. `apply(changes)` receives each batch. `watched()` returns
+ * the key or folder of most interest: if the user cannot read all keys, its outermost readable
+ * ancestor is watched.
  */
 export function watchChanges({ refresh, apply, watched }) {
   let visible = null; // aborted when the page is hidden
@@ -51,21 +51,17 @@ export function watchChanges({ refresh, apply, watched }) {
 
   /** Watches a prefix until changes are missed or a different prefix is needed. */
   async function follow(prefix, since, signal) {
-    const missed = new AbortController();
-    const either = AbortSignal.any([signal, missed.signal]);
-    restart = () => missed.abort();
+    const moved = new AbortController();
+    const either = AbortSignal.any([signal, moved.signal]);
+    restart = () => moved.abort();
     followed = prefix;
-    await watchKeys(prefix, {
-      query: `keys_only&since=${since}`,
-      signal: either,
-      handlers: { ...handlers, reset: restart },
-    });
+    await watchKeys(prefix, since, { isKeysOnly: true, signal: either, handlers });
   }
 
   async function run(signal) {
     while (!signal.aborted) {
       const since = await refresh();
-      if (signal.aborted || since === null) return;
+      if (signal.aborted) return;
       received = 0;
       if (!(await followAny(since, signal))) {
         const moved = new AbortController();
@@ -88,7 +84,7 @@ export function watchChanges({ refresh, apply, watched }) {
         await follow(prefix, Math.max(since, received), signal);
         return true;
       } catch (error) {
-        if (error.status !== 403) return false;
+        if (error.status !== 403) return error.status === 410; // changes were missed
         forbidden.add(prefix);
       }
     }

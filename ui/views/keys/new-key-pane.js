@@ -1,24 +1,27 @@
 // The detail pane for creating a key.
 
-import { formatError } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
 import { writeKey } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
-import { enable, notify } from "../../components/widgets.js";
-import { fill, h } from "../../util/dom.js";
+import { drafts } from "../../components/drafts.js";
+import { confirmAction, enable, notify } from "../../components/widgets.js";
+import { button, fill, h } from "../../util/dom.js";
 import { displayKey, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute } from "../../util/routes.js";
 import { header } from "./header.js";
+import { ValueField } from "./value-field.js";
 
 const UNITS = { seconds: 1, minutes: 60, hours: 3600, days: 86400 };
-
-/** The input of a form that is recreated, as after a sign-in or a change of the quorum. */
-let carried = null;
 
 /** The form that creates a key in a folder. */
 export class NewKeyPane {
   constructor(element, folder) {
+    this.folder = folder;
+    this.draftName = `new ${folder}`;
+    const draft = drafts.get(this.draftName);
     // A folder name that is not valid text cannot be typed, so it becomes a fixed prefix.
     this.prefix = textToKey(displayKey(folder)) === folder ? "" : folder;
+    this.initialName = this.prefix ? "" : displayKey(folder);
     this.name = h("input", {
       name: "key",
       required: true,
@@ -26,24 +29,31 @@ export class NewKeyPane {
       autocomplete: "off",
       autocapitalize: "off",
       spellcheck: "false",
-      value: this.prefix ? "" : displayKey(folder),
+      value: draft?.name ?? this.initialName,
     });
-    this.value = h("textarea", { name: "value", class: "mono", spellcheck: "false", rows: 10 });
+    this.value = new ValueField(draft?.text ?? "", { name: "value", rows: 10 }, () =>
+      this.saveDraft(),
+    );
     this.ttl = h("input", {
       name: "ttl",
       type: "number",
       min: "1",
       step: "1",
       "aria-label": "TTL",
+      value: draft?.ttl ?? "",
     });
     this.unit = h(
       "select",
       { name: "unit", "aria-label": "Unit" },
-      Object.keys(UNITS).map((unit) => h("option", { selected: unit === "minutes" }, unit)),
+      Object.keys(UNITS).map((unit) => h("option", null, unit)),
     );
+    this.unit.value = draft?.unit ?? "minutes";
     this.error = h("div", { role: "alert", class: "error" });
     this.createButton = h("button", { class: "primary" }, "Create");
     this.name.addEventListener("input", () => this.checkPermission());
+    for (const field of [this.name, this.ttl, this.unit]) {
+      field.addEventListener("input", () => this.saveDraft());
+    }
     const form = h(
       "form",
       { class: "new-key", onsubmit: (event) => this.submit(event) },
@@ -54,29 +64,40 @@ export class NewKeyPane {
         this.prefix && h("span", { class: "mono" }, displayKey(this.prefix)),
         this.name,
       ),
-      h("label", null, "Value", this.value),
+      h("label", null, "Value", this.value.element),
+      this.value.note,
       h("fieldset", null, h("legend", null, "Time to live (optional)"), this.ttl, " ", this.unit),
       this.error,
       h(
         "div",
         { class: "buttons" },
         this.createButton,
-        h("a", { class: "button", href: folderRoute(folder) }, "Cancel"),
+        button("Cancel", () => this.discard()),
       ),
     );
     fill(element, header(folder, true), h("h2", null, "New key"), form);
-    this.hash = location.hash;
-    this.fields = [this.name, this.value, this.ttl, this.unit];
-    if (carried?.hash === this.hash) {
-      carried.values.forEach((value, at) => (this.fields[at].value = value));
-    }
-    carried = null;
     this.name.focus();
     this.name.setSelectionRange(this.name.value.length, this.name.value.length);
   }
 
   get key() {
     return this.prefix + textToKey(this.name.value);
+  }
+
+  saveDraft() {
+    const { text } = this.value;
+    const [name, ttl, unit] = [this.name.value, this.ttl.value, this.unit.value];
+    if (name === this.initialName && !text && !ttl) drafts.delete(this.draftName);
+    else drafts.set(this.draftName, { name, text, ttl, unit });
+  }
+
+  async discard() {
+    const isConfirmed =
+      !this.value.text ||
+      (await confirmAction("Discard the new key?", "Its value will be lost.", "Discard", true));
+    if (!isConfirmed) return;
+    drafts.delete(this.draftName);
+    location.hash = folderRoute(this.folder);
   }
 
   /** Disables the form's button while the user may not write the key that is entered. */
@@ -93,10 +114,15 @@ export class NewKeyPane {
     event.preventDefault();
     const { key } = this;
     const seconds = Math.round(Number(this.ttl.value) * UNITS[this.unit.value]);
+    if (key.endsWith("/")) {
+      fill(this.error, "Add the name of the key after the last slash.");
+      this.name.focus();
+      return;
+    }
     fill(this.error);
     try {
-      const revision = await writeKey(key, this.value.value, null, null, seconds);
-      if (revision === null) {
+      const written = await writeKey(key, this.value.text, null, null, seconds);
+      if (!written) {
         fill(
           this.error,
           "This key already exists: ",
@@ -104,7 +130,8 @@ export class NewKeyPane {
         );
         return;
       }
-      notify(`${displayKey(key)} created.`);
+      drafts.delete(this.draftName);
+      notify(`${displayKey(key)} ${written.isConfirmed ? "created" : "exists with this value"}.`);
       location.hash = keyRoute(key);
     } catch (error) {
       fill(this.error, formatError("Create failed", error));
@@ -113,8 +140,5 @@ export class NewKeyPane {
 
   apply() {}
 
-  close() {
-    const { hash } = this;
-    if (location.hash === hash) carried = { hash, values: this.fields.map(({ value }) => value) };
-  }
+  close() {}
 }

@@ -1,8 +1,9 @@
 // Searches key names by substring. The member searches page by page, and results are displayed as
-// they arrive.
+// they arrive. Keys that are deleted leave the results.
 
-import { formatError, getJson, keyUrl, nextRoute } from "../../api/client.js";
-import { button, fill, h } from "../../util/dom.js";
+import { getJson, keyUrl, nextRoute } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
+import { button, fill, h, update } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
 import { displayKey, textToKey } from "../../util/keys.js";
 import { keyRoute } from "../../util/routes.js";
@@ -20,6 +21,10 @@ export class Search {
     this.folder = folder;
     this.onToggle = onToggle;
     this.stop = null;
+    this.text = "";
+    this.keys = [];
+    this.next = null; // the route of the next page
+    this.deleted = null; // while a request is in flight, the keys that were deleted meanwhile
     this.field = h("input", {
       type: "search",
       placeholder: "Search keys",
@@ -59,17 +64,29 @@ export class Search {
     this.results.hidden = !text;
     this.scope.hidden = !text || this.scope.options.length < 2;
     this.onToggle(Boolean(text));
+    [this.text, this.keys, this.deleted] = [text, [], null];
     fill(this.list);
-    this.found = 0;
-    if (text) {
-      this.search(
-        text,
-        keyUrl(
-          this.scope.value,
-          `prefix&keys_only&contains=${textToKey(text)}&limit=${PAGE_RESULTS}`,
-        ),
-      );
+    this.refresh();
+  }
+
+  /** Repeats the search after changes may have been missed, unless it is still running. */
+  refresh() {
+    if (!this.text || this.deleted) return;
+    const query = `prefix&keys_only&contains=${textToKey(this.text)}&limit=${PAGE_RESULTS}`;
+    this.search(keyUrl(this.scope.value, query), [], Math.max(this.keys.length, PAGE_RESULTS));
+  }
+
+  /** Receives changes to all keys, and removes the deleted ones from the results. */
+  apply(changes) {
+    if (!this.text) return;
+    const deleted = this.deleted ?? new Set();
+    for (const { key, countDelta } of changes) {
+      if (countDelta < 0) deleted.add(key);
+      else deleted.delete(key);
     }
+    if (!this.keys.some((key) => deleted.has(key))) return;
+    this.showKeys(this.keys.filter((key) => !deleted.has(key)));
+    if (!this.deleted) this.showCount();
   }
 
   /** Fills the scope menu with all keys and the selected folder. */
@@ -83,38 +100,53 @@ export class Search {
     );
   }
 
-  async search(text, url) {
-    const stop = new AbortController();
-    this.stop = stop;
-    const shownUntil = this.found + PAGE_RESULTS;
+  /** Adds the pages from `route` on to `keys`, and shows them, until there are `wanted` keys. */
+  async search(route, keys, wanted) {
+    const [stop, deleted] = [new AbortController(), new Set()];
+    [this.stop, this.deleted, this.next] = [stop, deleted, route];
     const cancel = button("Cancel", () => stop.abort());
     this.status.textContent = "Searching…";
     fill(this.footer, this.status, cancel);
-    let next = url;
     try {
-      while (next && this.found < shownUntil) {
-        const page = await getJson(next, { signal: stop.signal });
-        if (this.stop !== stop) return;
-        this.list.append(...page.keys.map(({ key }) => this.item(key, text)));
-        this.found += page.keys.length;
-        next = nextRoute(page);
-        if (next) this.status.textContent = `${formatCount(this.found, "key")} found, searching…`;
+      while (this.next && keys.length < wanted) {
+        const page = await getJson(this.next, { signal: stop.signal });
+        if (this.deleted !== deleted) return;
+        keys = [...keys, ...page.keys.map(({ key }) => key)].filter((key) => !deleted.has(key));
+        this.showKeys(keys);
+        this.next = nextRoute(page);
+        this.status.textContent = `${formatCount(keys.length, "key")} found, searching…`;
       }
-      this.status.textContent = next
-        ? `Showing the first ${this.found} keys.`
-        : this.found
-          ? `${formatCount(this.found, "key")} found.`
-          : "No matching keys.";
+      this.showCount();
     } catch (error) {
-      if (this.stop !== stop) return;
+      if (this.deleted !== deleted) return;
       this.status.textContent = stop.signal.aborted
-        ? `Canceled after ${formatCount(this.found, "key")}.`
+        ? `Canceled after ${formatCount(keys.length, "key")}.`
         : formatError("Search failed", error);
     }
-    const more = button(stop.signal.aborted ? "Resume" : "Show more", () =>
-      this.search(text, next),
+    this.deleted = null;
+    const more = button(stop.signal.aborted ? "Resume" : "Show more", () => {
+      const kept = keys.length > 0 ? this.keys : [];
+      this.search(this.next, kept, kept.length + PAGE_RESULTS);
+    });
+    fill(this.footer, this.status, this.next && more);
+  }
+
+  showKeys(keys) {
+    this.keys = keys;
+    update(
+      this.list,
+      keys.map((key) => this.item(key, this.text)),
     );
-    fill(this.footer, this.status, next && more);
+    this.select(this.selected);
+  }
+
+  showCount() {
+    const { length } = this.keys;
+    this.status.textContent = this.next
+      ? `Showing the first ${length} keys.`
+      : length
+        ? `${formatCount(length, "key")} found.`
+        : "No matching keys.";
   }
 
   item(key, text) {
@@ -152,6 +184,7 @@ export class Search {
 
   /** Highlights the selected key in the results. */
   select(route) {
+    this.selected = route;
     for (const link of this.list.querySelectorAll("a")) {
       if (link.getAttribute("href") === route) link.setAttribute("aria-current", "true");
       else link.removeAttribute("aria-current");

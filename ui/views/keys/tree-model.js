@@ -4,7 +4,8 @@
 // gap, which is a placeholder for entries that are not loaded yet. Gaps make it possible to jump
 // straight to the middle of a large folder.
 
-import { call, formatError, getJson, keyUrl } from "../../api/client.js";
+import { call, getJson, keyUrl } from "../../api/client.js";
+import { formatError, isTemporary } from "../../api/errors.js";
 import { isReadingLocally } from "../../api/quorum.js";
 import {
   bytesToKey,
@@ -308,9 +309,7 @@ export class KeyTree {
   async refresh(keyInView, folder = this.root) {
     const from = keyInView(folder);
     await this.load(folder, from && keyBefore(from));
-    if (folder.error) {
-      return folder.error.status >= 400 && folder.error.status < 500 ? Infinity : NaN;
-    }
+    if (folder.error) return isTemporary(folder.error) ? NaN : Infinity;
     let oldest = folder.revision;
     for (const item of folder.items) {
       if (item.isOpen) oldest = Math.min(oldest, await this.refresh(keyInView, item));
@@ -364,7 +363,7 @@ function locate(folder, key) {
 }
 
 function appendRows(folder, rows) {
-  const isRejected = folder.error?.status >= 400 && folder.error.status < 500;
+  const isRejected = folder.error && !isTemporary(folder.error);
   if (isRejected || (folder.error && !folder.items)) {
     rows.push({ note: formatError("Failed to load", folder.error), parent: folder, isError: true });
   } else if (!folder.items) {

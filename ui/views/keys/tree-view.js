@@ -1,6 +1,7 @@
 // Renders the key tree as a virtualized list. Only visible rows are in the DOM, so a folder can be
 // of any size.
 
+import { formatError } from "../../api/errors.js";
 import { h } from "../../util/dom.js";
 import { formatCount, formatNumber } from "../../util/format.js";
 import { displayKey, nameOf, textToKey } from "../../util/keys.js";
@@ -165,7 +166,8 @@ export class TreeView {
       element.classList.add("note");
       element.classList.toggle("error", Boolean(row.isError || row.error));
       element.textContent =
-        row.note ?? (row.error ? `${row.error.message}. Click to retry.` : "Loading…");
+        row.note ?? (row.error ? formatError("Click to retry", row.error) : "Loading…");
+      element.title = element.textContent;
       return;
     }
     const name = displayName(row);

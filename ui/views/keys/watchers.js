@@ -1,12 +1,14 @@
 // The line that says how many clients watch a key or a folder, and what they have applied.
 
-import { peek } from "../../api/client.js";
+import { getJson } from "../../api/client.js";
 import { writeAccess } from "../../api/permissions.js";
 import { isReadingLocally } from "../../api/quorum.js";
 import { h, update } from "../../util/dom.js";
 import { formatNumber } from "../../util/format.js";
-import { displayText } from "../../util/keys.js";
+import { ancestorsOf, displayKey, displayText } from "../../util/keys.js";
+import { keyRoute } from "../../util/routes.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
+import { RejectionFinder } from "./rejections.js";
 
 const POLL_MILLISECONDS = 3000;
 /** The maximum number of watchers that are named. */
@@ -15,37 +17,58 @@ const MEANING =
   "A watcher is current once the change is written to its connection. " +
   "Its program may not have applied it yet.";
 
-/** Creates the line for a key or a folder, and keeps it up to date until `signal` is aborted. */
-export function watchersLine(key, isFolder, signal) {
+/**
+ * Creates the line for a key or a folder, and keeps it up to date until `signal` is aborted. Rejected
+ * versions are marked in `history`, if that is given.
+ */
+export function watchersLine(key, isFolder, signal, history) {
   const element = h("p", { class: "watchers muted", title: MEANING });
-  poll(element, key, isFolder, signal);
+  poll({ key, isFolder }, signal, (report, rejections) => {
+    update(element, report && describe(report, rejections, isFolder));
+    history?.markRejected(namesByRevision(rejections));
+  });
   return element;
 }
 
-async function poll(element, key, isFolder, signal) {
+/** Calls `show` with each report, and with a `Map` from its rejecting watchers to what they reject. */
+async function poll({ key, isFolder }, signal, show) {
   const access = await writeAccess();
   if (!isReadingLocally() && !(isFolder ? access.allowsAllIn(key) : access.allowsKey(key))) return;
   const target = `/watchers?${isFolder ? "prefix" : "key"}=${key}&limit=${NAMED_MAX}`;
+  const folders = ancestorsOf(key).concat(isFolder ? key : []);
+  const scope = folders.find((folder) => access.allowsAllIn(folder));
+  const finder = scope === undefined ? null : new RejectionFinder({ key, isFolder }, scope, signal);
   while (!signal.aborted) {
     await waitUntilVisible(signal);
     try {
-      const response = await peek(target, { signal });
-      update(element, describe(await response.json()));
+      const report = await getJson(target, { signal });
+      const rejecting = report.named?.watchers.filter(({ state }) => state === "rejected") ?? [];
+      // The rejection matters more than its revision, which the user may be unable to read.
+      const found = await finder?.find(rejecting, report.revision).catch(() => null);
+      show(report, new Map(rejecting.map((watcher, at) => [watcher, found?.[at]])));
     } catch (error) {
-      update(element);
-      if ([401, 403].includes(error.status)) return;
+      show(null, new Map());
+      if (error.status === 403) return;
     }
     await sleep(POLL_MILLISECONDS, signal);
   }
 }
 
-function describe({ total, behind, watchers, named, unavailable }) {
+function namesByRevision(rejections) {
+  const names = new Map();
+  for (const [{ name }, rejection] of rejections) {
+    if (rejection) names.set(rejection.revision, [...(names.get(rejection.revision) ?? []), name]);
+  }
+  return names;
+}
+
+function describe({ total, behind, watchers, named, unavailable }, rejections, isFolder) {
   const names = watchers.filter((watcher) => watcher.behind).map(({ address }) => address);
   const more = behind > names.length ? ", …" : "";
   const missing = unavailable.map(({ member }) => displayText(member)).join(", ");
   const lag = `${formatNumber(behind)} behind (${names.join(", ")}${more})`;
-  // A watcher that rejects a change has been sent it, but keeps older values.
-  const isCurrent = behind === 0 && !named?.rejected;
+  // A named watcher that has been sent a change may still have older values.
+  const isCurrent = behind === 0 && !named?.rejected && !named?.pending;
   const watched = [
     `Watched by ${formatNumber(total)}`,
     behind > 0 && [", ", h("span", { class: "bad" }, lag)],
@@ -54,21 +77,43 @@ function describe({ total, behind, watchers, named, unavailable }) {
   const unwatched = missing ? "No known watchers" : "Not watched";
   return [
     total === 0 ? unwatched : watched,
-    named?.watchers.length > 0 && describeNamed(named),
+    named?.watchers.length > 0 && describeNamed(named, rejections),
     missing && h("span", { class: "warning" }, ` (no report from ${missing})`),
+    describeRevisions(rejections, isFolder),
   ];
 }
 
-function describeNamed(named) {
+function describeNamed(named, rejections) {
+  const isElsewhere =
+    named.rejected === rejections.size &&
+    [...rejections.values()].every((rejection) => rejection && !rejection.isOfSelection);
   const part = (state) => {
+    const isBad = state === "rejected" && !isElsewhere;
     const listed = named.watchers.filter((watcher) => watcher.state === state);
     const names = listed.map(({ name, reason }) =>
-      displayText(state === "rejected" && reason ? `${name}: ${reason}` : name),
+      displayText(isBad && reason ? `${name}: ${reason}` : name),
     );
     const more = named[state] > names.length ? "; …" : "";
     const who = names.length > 0 ? ` (${names.join("; ")}${more})` : "";
-    const text = `${formatNumber(named[state])} ${state}${who}`;
-    return named[state] > 0 && [", ", h("span", state === "rejected" ? { class: "bad" } : {}, text)];
+    const what = state === "rejected" && isElsewhere ? " a change elsewhere" : "";
+    const text = `${formatNumber(named[state])} ${state}${what}${who}`;
+    return named[state] > 0 && [", ", h("span", { class: isBad && "bad" }, text)];
   };
   return ["applied", "pending", "rejected"].map(part);
+}
+
+/** Names each rejected revision and its keys. */
+function describeRevisions(rejections, isFolder) {
+  const known = [...rejections.values()].filter(Boolean);
+  const byRevision = new Map(known.map((rejection) => [rejection.revision, rejection]));
+  const link = (key, at) => [
+    at > 0 && ", ",
+    h("a", { class: "in-text", href: keyRoute(key, "history") }, displayKey(key)),
+  ];
+  return [...byRevision.values()].map(({ revision, keys, hasMoreKeys, isOfSelection }) => [
+    `. The rejected revision ${revision} changed `,
+    keys.map(link),
+    hasMoreKeys && " and other keys",
+    !isOfSelection && `, but not this ${isFolder ? "folder" : "key"}`,
+  ]);
 }

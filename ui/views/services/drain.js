@@ -1,6 +1,7 @@
 // The buttons that drain and resume instances and hosts, by writing and deleting keys.
 
-import { formatError, keyUrl, request } from "../../api/client.js";
+import { keyUrl, request } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
 import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { h } from "../../util/dom.js";
 import { displayKey, textToKey } from "../../util/keys.js";

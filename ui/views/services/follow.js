@@ -13,7 +13,7 @@ const RETRY_MILLISECONDS = 2000;
 
 /**
  * Calls `onResult(json)` with the route's response now and after each change, and `onError(error)`
- * after each failure. Runs until `signal` is aborted or the user declines to sign in.
+ * after each failure. Runs until `signal` is aborted.
  */
 export async function follow(route, signal, { onResult, onError }) {
   let etag = null;
@@ -42,7 +42,6 @@ export async function follow(route, signal, { onResult, onError }) {
       etag = null;
       if (wasWaiting && isQuorumError(error)) continue; // a plain read falls back to local data
       onError(error);
-      if (error.status === 401) return; // the view is recreated after a sign-in
       await sleep(RETRY_MILLISECONDS, signal);
     }
     await interval;

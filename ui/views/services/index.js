@@ -1,7 +1,8 @@
 // The Services view: the registered services next to the instances of the selected one.
 
-import { formatError } from "../../api/client.js";
+import { formatError } from "../../api/errors.js";
 import { writeAccess } from "../../api/permissions.js";
+import { perSession } from "../../api/session.js";
 import { BASE_PATH } from "../../api/transport.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { fill, h, update } from "../../util/dom.js";
@@ -19,8 +20,7 @@ const HEADINGS = ["Instance", "Address", "TTL", "Weight", "Tags", "Metadata", "T
 const KNOWN_MAX = 10_000;
 
 // This outlives the view, so a service that has lost its last instance stays listed as empty.
-const knownNames = new Set();
-addEventListener("signedin", () => knownNames.clear());
+const knownNames = perSession(() => new Set());
 
 /** Renders the view into `element`. The route's key is a slash and the name of a service. */
 export function show(element, route) {
@@ -51,11 +51,10 @@ class LiveResult {
   /** Renders what to show as long as there is no response. */
   placeholder() {
     if (!this.error) return h("p", { class: "muted late" }, "Loading…");
-    const reasons = {
-      401: "Sign in to view services.",
-      403: "You do not have permission to read these services.",
-    };
-    const text = reasons[this.error.status] ?? formatError("Failed to load", this.error);
+    const text =
+      this.error.status === 403
+        ? "You do not have permission to read these services."
+        : formatError("Failed to load", this.error);
     return h("p", { class: "error", role: "alert" }, text);
   }
 }
@@ -110,23 +109,7 @@ class ServicesView {
     const { json } = this.services;
     if (!json) return update(this.list, this.services.placeholder());
     const matches = filter(listedServices(json), this.serviceFilter, ({ name }) => name);
-    const links = matches.slice(0, ROWS_MAX).map(({ name, instances }) =>
-      h(
-        "a",
-        {
-          href: routeTo("services", `/${textToKey(name)}`),
-          "aria-current": textToKey(name) === this.name && "true",
-          "aria-label": `${name}, ${instances > 0 ? formatCount(instances, "instance") : "empty"}`,
-        },
-        h("span", { class: "name" }, displayText(name)),
-        " ", // so that the label contains the visible text
-        h(
-          "span",
-          { class: instances > 0 ? "count" : "count bad" },
-          instances > 0 ? formatNumber(instances) : "empty",
-        ),
-      ),
-    );
+    const links = matches.slice(0, ROWS_MAX).map((service) => serviceLink(service, this.name));
     const strays = json.skipped?.keys.filter(({ key }) => serviceOf(json, key) === null) ?? [];
     const skipped = strays.length > 0 && skippedKeys({ count: strays.length, keys: strays });
     update(this.list, links, countNote(matches.length, "services"), skipped);
@@ -180,11 +163,33 @@ class ServicesView {
  * or have only invalid registrations.
  */
 function listedServices(catalog) {
-  const counts = new Map(catalog.services.map(({ name, instances }) => [name, instances]));
-  for (const name of counts.keys()) if (knownNames.size < KNOWN_MAX) knownNames.add(name);
+  const listed = new Map(catalog.services.map((service) => [service.name, service]));
+  const known = knownNames();
+  for (const name of listed.keys()) if (known.size < KNOWN_MAX) known.add(name);
   const invalid = catalog.skipped?.keys.map(({ key }) => serviceOf(catalog, key)) ?? [];
-  const names = new Set([...counts.keys(), ...knownNames, ...invalid.filter(Boolean)]);
-  return [...names].sort().map((name) => ({ name, instances: counts.get(name) ?? 0 }));
+  const names = new Set([...listed.keys(), ...known, ...invalid.filter(Boolean)]);
+  return [...names].sort().map((name) => listed.get(name) ?? { name, instances: 0 });
+}
+
+/** Renders a service with its number of instances, which is marked if none receives traffic. */
+function serviceLink({ name, instances, drained = 0 }, selected) {
+  const note = drained > 0 ? `, ${formatNumber(drained)} drained` : "";
+  const label = instances > 0 ? formatCount(instances, "instance") + note : "empty";
+  return h(
+    "a",
+    {
+      href: routeTo("services", `/${textToKey(name)}`),
+      "aria-current": textToKey(name) === selected && "true",
+      "aria-label": `${name}, ${label}`,
+    },
+    h("span", { class: "name" }, displayText(name)),
+    " ", // so that the label contains the visible text
+    h(
+      "span",
+      { class: instances > drained ? "count" : "count bad" },
+      instances > 0 ? formatNumber(instances) + note : "empty",
+    ),
+  );
 }
 
 /** Returns the name of the service in whose folder a key is, or `null` if there is none. */

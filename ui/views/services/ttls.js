@@ -1,7 +1,7 @@
 // Follows the remaining TTLs of a service's instances. A heartbeat causes no event, so they are
 // polled.
 
-import { keyUrl, peek } from "../../api/client.js";
+import { getJson, keyUrl } from "../../api/client.js";
 import { isReadingLocally } from "../../api/quorum.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
 
@@ -16,13 +16,13 @@ export async function followTtls(folder, signal, onResult) {
   while (!signal.aborted && !isReadingLocally()) {
     await waitUntilVisible(signal);
     try {
-      const response = await peek(keyUrl(folder, `folders&ttl&limit=${KEYS_MAX}`), { signal });
-      const { entries } = await response.json();
+      const route = keyUrl(folder, `folders&ttl&limit=${KEYS_MAX}`);
+      const { entries } = await getJson(route, { signal });
       onResult(new Map(entries.map(({ key, ttl }) => [key, ttl ?? null])));
     } catch (error) {
       if (signal.aborted) return;
       onResult(new Map());
-      if ([401, 403].includes(error.status)) return;
+      if (error.status === 403) return;
     }
     await sleep(POLL_MILLISECONDS, signal);
   }

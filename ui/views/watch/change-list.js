@@ -1,5 +1,6 @@
 // Renders changes as a list of expandable rows. Rows are created only as the user scrolls to them.
 
+import { formatError } from "../../api/errors.js";
 import { readKey } from "../../api/kv.js";
 import { renderDiff } from "../../components/diff.js";
 import { inspect, renderValue } from "../../components/value.js";
@@ -15,9 +16,9 @@ const PAGE_ROWS = 60;
  * `changes()` returns the changes, oldest first, and `matches()` returns a predicate that filters
  * them. `hold()` is called when the user expands a change and `hold(true)` when the user scrolls
  * down; the rows must then stay in place. `release()` is called when the user scrolls back to the
- * top. `emptyText()` explains an empty list, and `loadTimes(revisions)` fetches timestamps.
+ * top. `emptyText()` explains an empty list.
  */
-export function createChangeList({ changes, matches, hold, release, emptyText, loadTimes }) {
+export function createChangeList({ changes, matches, hold, release, emptyText }) {
   const rows = new Map(); // maps each change to its element
   let limit = PAGE_ROWS;
   const list = h("ol", { class: "watch-changes" });
@@ -53,37 +54,20 @@ export function createChangeList({ changes, matches, hold, release, emptyText, l
         next = row.nextSibling;
       } else {
         const created = createRow(change, hold);
-        showTime(created, change);
         rows.set(change, created);
         list.insertBefore(created, next);
       }
+      showTime(rows.get(change), change);
     }
     empty.hidden = wanted.length > 0;
     if (wanted.length === 0) update(empty, emptyText());
-    loadMissingTimes(wanted);
   }
 
   function showTime(row, { time }) {
-    const text = time ? formatTime(time) : "";
-    row.querySelector("time").textContent = text;
-    if (text.includes(" ")) list.classList.add("has-dates");
-  }
-
-  let isLoadingTimes = false;
-  async function loadMissingTimes(wanted) {
-    const unknown = wanted.filter(({ time }) => time === null);
-    if (unknown.length === 0 || isLoadingTimes) return;
-    isLoadingTimes = true;
-    const times = await loadTimes([...new Set(unknown.map(({ revision }) => revision))]).catch(
-      () => new Map(),
-    );
-    isLoadingTimes = false;
-    for (const change of unknown) {
-      change.time = times.get(change.revision); // undefined: permanently unknown
-      const row = rows.get(change);
-      if (row) showTime(row, change);
-    }
-    loadMissingTimes([...rows.keys()]);
+    const cell = row.querySelector("time");
+    if (!time || cell.hasChildNodes()) return;
+    cell.textContent = formatTime(time);
+    if (cell.textContent.includes(" ")) list.classList.add("has-dates");
   }
 
   function onscroll() {
@@ -160,7 +144,7 @@ async function showDetails(element, change) {
         section(isDeleted ? "Deleted value" : "Previous value", valueElement(before)),
     );
   } catch (error) {
-    fill(element, h("p", { class: "error" }, `Failed to load the value: ${error.message}`));
+    fill(element, h("p", { class: "error" }, formatError("Failed to load the value", error)));
   }
 }
 

@@ -1,5 +1,7 @@
 // Buffers the most recent changes received by the Watch view, bounded by count and by size.
 
+import { isTemporary } from "../../api/errors.js";
+import { REVISIONS_MAX, readTimes } from "../../api/revisions.js";
 import { decodeBase64, decodeUtf8, displayBytes, displayKey } from "../../util/keys.js";
 
 const COUNT_MAX = 50_000;
@@ -16,13 +18,13 @@ const SUMMARY_CHARACTERS = 400;
 
 /** A change to a key. */
 export class Change {
-  constructor(type, data, time) {
+  constructor(type, data) {
     this.type = type; // `put` or `delete`
     this.key = data.key;
     this.revision = data.mod_revision;
     this.isNew = data.version === 1;
     this.lease = data.lease;
-    this.time = time; // a Date, or null until it is known
+    this.time = null; // a Date once it has been loaded, or undefined if the member does not know it
     this.value = truncate(data.value ?? ""); // base64
     this.size = base64Size(data.value ?? "");
   }
@@ -61,6 +63,26 @@ export class Change {
   contains(text) {
     this.searchText ??= `${this.keyText}\n${decodeTruncated(this.value, this.size)}`.toLowerCase();
     return this.searchText.includes(text);
+  }
+}
+
+/**
+ * Loads the times that changes lack, newest first. The time of arrival would be wrong for any change
+ * that was delayed. Throws after a temporary error, and can then be repeated.
+ */
+export async function loadTimes(changes, signal) {
+  const missing = changes.filter(({ time }) => time === null);
+  while (missing.length > 0) {
+    const [batch, revisions] = [[], new Set()];
+    while (missing.length > 0 && revisions.size < REVISIONS_MAX) {
+      batch.push(missing.pop());
+      revisions.add(batch.at(-1).revision);
+    }
+    const times = await readTimes([...revisions], signal).catch((error) => {
+      if (isTemporary(error)) throw error;
+      return new Map();
+    });
+    for (const change of batch) change.time ??= times.get(change.revision);
   }
 }
 

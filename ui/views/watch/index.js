@@ -3,15 +3,11 @@
 // The route sets the starting point: `#/watch/app/?since=10m` (or `30s`, `2h`, `1d`), `?since=1234`
 // (after that revision) or `?since=all` (the entire retained history).
 
-import { getJson, keyUrl, watchKeys } from "../../api/client.js";
+import { ApiError, getJson, keyUrl, watchKeys } from "../../api/client.js";
+import { formatError, isTemporary } from "../../api/errors.js";
 import { readablePrefixes } from "../../api/permissions.js";
 import { isQuorumError, isReadingLocally } from "../../api/quorum.js";
-import {
-  allRevisionTimes,
-  currentRevision,
-  firstRevision,
-  revisionAt,
-} from "../../api/revisions.js";
+import { firstRevision, readTimes, revisionAt } from "../../api/revisions.js";
 import { copyText } from "../../components/clipboard.js";
 import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatNumber, formatTime } from "../../util/format.js";
@@ -19,7 +15,7 @@ import { displayKey, textToKey } from "../../util/keys.js";
 import { routeTo } from "../../util/routes.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
 import { createChangeList } from "./change-list.js";
-import { Change, ChangeLog } from "./change-log.js";
+import { Change, ChangeLog, loadTimes } from "./change-log.js";
 
 const UNITS = { s: 1e3, m: 60e3, h: 3600e3, d: 86400e3 };
 const STARTS = {
@@ -30,16 +26,24 @@ const STARTS = {
   "1d": "1 day ago",
   all: "the beginning",
 };
-const COMPACTED_NOTE = "Some changes are missing: they have been compacted.";
+const REVISION = /^\d+$/;
+const DURATION = /^(\d+)([smhd])$/;
 /** The minimum interval between redraws. */
 const REDRAW_MILLISECONDS = 250;
 const RETRY_MILLISECONDS = 2000;
+/** How long copying waits for the times of the changes. */
+const COPY_MILLISECONDS = 3000;
 
 /** Renders the view into `element`. */
 export function show(element, route) {
   const view = new WatchView(element);
   view.open(route);
   return { update: (route) => view.open(route), close: () => view.close() };
+}
+
+/** Fails immediately instead of at the timeout of a request that needs a quorum. */
+function requireQuorum() {
+  if (isReadingLocally()) throw new ApiError(503, "no leader");
 }
 
 class WatchView {
@@ -81,7 +85,6 @@ class WatchView {
         this.setPaused(true);
       },
       release: () => this.isScrolled && this.setPaused(false),
-      loadTimes: allRevisionTimes,
     });
     fill(
       element,
@@ -108,30 +111,36 @@ class WatchView {
 
   /** Starts watching the prefix in the route. */
   open({ key, parameters }) {
-    this.close();
-    this.stop = new AbortController();
     this.key = key;
     this.start = parameters.get("since") ?? "";
     this.folder.value = displayKey(key);
-    const starts =
-      this.start in STARTS
-        ? STARTS
-        : {
-            ...STARTS,
-            [this.start]: /^\d+$/.test(this.start)
-              ? `revision ${formatNumber(this.start)}`
-              : this.start,
-          };
+    const label = REVISION.test(this.start) ? `revision ${formatNumber(this.start)}` : this.start;
+    const starts = Object.hasOwn(STARTS, this.start) ? STARTS : { ...STARTS, [this.start]: label };
     fill(
       this.since,
       Object.entries(starts).map(([value, text]) => h("option", { value }, text)),
     );
     this.since.value = this.start;
-    this.notes = [];
+    this.position = null; // the revision up to which all changes have been received
+    this.notes = new Map(); // by topic
     this.log.clear();
     this.countDrawn = 0;
     this.frozen = null;
-    this.run(this.stop.signal);
+    this.connect();
+  }
+
+  /** Starts the stream, or starts it again from the position that it has reached. */
+  connect() {
+    this.close();
+    this.stop = new AbortController();
+    this.notes.delete("permission");
+    const { start } = this;
+    if (Object.hasOwn(STARTS, start) || REVISION.test(start) || DURATION.test(start)) {
+      this.run(this.stop.signal);
+    } else {
+      const advice = "Choose another start, or use a revision, a duration such as 10m, or all.";
+      this.setState(`Invalid value for since: "${start}". ${advice}`, "error");
+    }
   }
 
   /** Closes the watch stream. */
@@ -141,12 +150,16 @@ class WatchView {
     this.timer = null;
   }
 
-  /** Navigates to the route that the form describes. */
+  /** Navigates to the route that the form describes. If that is the current one, retries it. */
   navigate() {
-    const isSame = this.folder.value === displayKey(this.key);
+    const isSameKey = this.folder.value === displayKey(this.key);
+    if (isSameKey && this.since.value === this.start) {
+      if (!this.isLive) this.connect();
+      return;
+    }
     location.hash = this.routeSince(
       this.since.value,
-      isSame ? this.key : textToKey(this.folder.value),
+      isSameKey ? this.key : textToKey(this.folder.value),
     );
   }
 
@@ -155,31 +168,29 @@ class WatchView {
     return route + (since && `${route.includes("?") ? "&" : "?"}since=${since}`);
   }
 
-  /** Streams changes while the tab is visible. */
+  /** Streams changes until `signal` is aborted or a permanent error occurs. */
   async run(signal) {
     this.setState("Connecting…");
-    try {
-      let since = await this.waitForStart(signal);
-      while (!signal.aborted) {
-        await waitUntilVisible(signal);
-        const hidden = new AbortController();
-        const onHidden = () => document.hidden && hidden.abort();
-        document.addEventListener("visibilitychange", onHidden);
-        try {
-          since = await this.follow(since, AbortSignal.any([signal, hidden.signal]));
-        } finally {
-          document.removeEventListener("visibilitychange", onHidden);
+    let hasGap = false;
+    while (!signal.aborted) {
+      try {
+        if (hasGap) this.position = await this.skipGap(signal);
+        hasGap = false;
+        this.position ??= await this.resolveStart(signal);
+        await this.followWhileVisible(signal);
+      } catch (error) {
+        if (signal.aborted) return;
+        if (error.status === 410) {
+          hasGap = true;
+        } else if (isTemporary(error)) {
+          const text = isQuorumError(error) ? "Waiting for a quorum…" : "Reconnecting…";
+          this.setState(text, "warning");
+          await sleep(RETRY_MILLISECONDS, signal);
+        } else if (error.status === 403) {
+          return this.showForbidden(signal);
+        } else {
+          return this.setState(formatError("Watch failed", error), "error");
         }
-      }
-    } catch (error) {
-      if (signal.aborted) return;
-      // On an open stream, the error arrives as an event and has no HTTP status.
-      if (error.status === 403 || /permission denied/.test(error.message)) {
-        await this.showForbidden(signal);
-      } else if (error.status === 401) {
-        this.setState("Sign in to view changes.", "warning");
-      } else {
-        this.setState(`Watch failed: ${error.message}`, "error");
       }
     }
   }
@@ -190,7 +201,7 @@ class WatchView {
     this.setState(`You do not have permission to read all keys${scope}.`, "error");
     const prefixes = await readablePrefixes(signal).catch(() => []);
     if (signal.aborted || prefixes.length === 0) return;
-    this.notes.push([
+    this.note("permission", [
       h("span", null, "Readable prefixes: "),
       prefixes
         .slice(0, 20)
@@ -199,20 +210,17 @@ class WatchView {
           " ",
         ]),
     ]);
-    this.draw();
   }
 
-  /**
-   * Streams the changes after `since` until `signal` is aborted. Returns the last revision seen.
-   */
-  async follow(since, signal) {
-    let isResyncing = false; // after a reset, the server resends unchanged keys
-    this.historyEnd = await this.latestRevision(signal).catch(() => 0);
+  /** Waits until the tab is visible, and then streams changes until it is hidden. */
+  async followWhileVisible(signal) {
+    await waitUntilVisible(signal);
+    const hidden = new AbortController();
+    const either = AbortSignal.any([signal, hidden.signal]);
+    document.addEventListener("visibilitychange", () => hidden.abort(), { signal: either });
     const add = (type) => (data) => {
-      if (isResyncing) return;
-      this.log.add(
-        new Change(type, data, data.mod_revision <= this.historyEnd ? null : new Date()),
-      );
+      this.log.add(new Change(type, data));
+      this.needsTimes = true;
       this.redraw();
     };
     const handlers = {
@@ -222,59 +230,71 @@ class WatchView {
       current: () => this.setState("Live", "good"),
       put: add("put"),
       delete: add("delete"),
-      reset: () => {
-        isResyncing = true;
-        this.note(COMPACTED_NOTE);
-      },
-      synced: () => (isResyncing = false),
-      progress: (id) => (since = Number(id)),
+      progress: (revision) => (this.position = revision),
     };
     try {
-      await watchKeys(this.key, { query: `since=${since}`, signal, handlers });
-    } catch (error) {
-      if (error.status !== 410) throw error;
-      this.note(COMPACTED_NOTE);
-      since = (await firstRevision(signal)) - 1;
+      await watchKeys(this.key, this.position, { signal: either, handlers });
+    } finally {
+      hidden.abort();
     }
-    return since;
   }
 
   /** Returns the store's revision or, without a quorum, that of the member's local data. */
   async latestRevision(signal) {
-    if (!isReadingLocally()) return currentRevision(signal);
     return (await getJson(keyUrl(this.key, "prefix&keys_only&limit=1"), { signal })).revision;
   }
 
-  /** Like `resolveStart`, but retries while there is no quorum. */
-  async waitForStart(signal) {
-    for (;;) {
-      try {
-        const since = await this.resolveStart(signal);
-        if (since !== null) return since;
-      } catch (error) {
-        if (signal.aborted || !isQuorumError(error)) throw error;
-      }
-      this.setState("Waiting for a quorum…", "warning");
-      await sleep(RETRY_MILLISECONDS, signal);
+  /** Returns the revision after which the history continues, if it does not from the position. */
+  async skipGap(signal) {
+    const latest = await this.latestRevision(signal);
+    if (latest < this.position) {
+      this.note("restore", `The store is back at revision ${formatNumber(latest)}.`);
+      return latest;
     }
+    requireQuorum();
+    const compacted = Math.max(this.position, (await firstRevision(latest, signal)) - 1);
+    const revision = formatNumber(compacted);
+    this.note("gap", `Changes up to revision ${revision} may be missing: they were compacted.`);
+    if (compacted === this.position) await sleep(RETRY_MILLISECONDS, signal);
+    signal.throwIfAborted();
+    return compacted;
   }
 
-  /**
-   * Resolves the starting point to the revision after which the watch starts, or to `null` if that
-   * needs a quorum and there is none.
-   */
+  /** Resolves the starting point to the revision after which the watch starts. */
   async resolveStart(signal) {
-    if (/^\d+$/.test(this.start)) return Math.min(this.start, await this.latestRevision(signal));
-    const [, number, unit] = /^(\d+)([smhd])$/.exec(this.start) ?? [];
-    if (!number && this.start !== "all") return this.latestRevision(signal);
-    if (isReadingLocally()) return null;
-    const revision = number && (await revisionAt(Date.now() - number * UNITS[unit], signal));
+    const latest = await this.latestRevision(signal);
+    if (this.start === "") return latest;
+    if (REVISION.test(this.start)) {
+      if (Number(this.start) <= latest) return Number(this.start);
+      this.note("start", `The store has only reached revision ${formatNumber(latest)}.`);
+      return latest;
+    }
+    requireQuorum();
+    const [, number, unit] = DURATION.exec(this.start) ?? [];
+    const since = Date.now() - number * UNITS[unit];
+    const revision = since > 0 && (await revisionAt(since, signal));
     if (revision) return revision;
-    const first = await firstRevision(signal);
-    if (isReadingLocally()) return null; // the history then appears to be empty
-    const time = (await allRevisionTimes([first])).get(first);
-    this.note(time ? `History starts at ${formatTime(time)}.` : "There is no history yet.");
+    const first = await firstRevision(latest, signal);
+    const time = (await readTimes([first], signal)).get(first);
+    const text = time ? `History starts at ${formatTime(time)}.` : "There is no history yet.";
+    this.note("start", text);
     return first - 1;
+  }
+
+  /** Loads the times of all changes now, because a compaction discards them. */
+  async loadTimes() {
+    if (!this.needsTimes || this.isLoadingTimes) return;
+    const { signal } = this.stop;
+    [this.needsTimes, this.isLoadingTimes] = [false, true];
+    try {
+      requireQuorum();
+      await loadTimes(this.log.changes, signal);
+    } catch {
+      this.needsTimes = true;
+      if (!signal.aborted) await sleep(RETRY_MILLISECONDS, signal);
+    }
+    this.isLoadingTimes = false;
+    if (!this.stop.signal.aborted) this.redraw();
   }
 
   filter() {
@@ -297,8 +317,9 @@ class WatchView {
     if (!this.frozen) this.list.showNewest();
   }
 
-  copy() {
+  async copy() {
     const changes = this.list.matching(Infinity).reverse();
+    await loadTimes(changes, AbortSignal.timeout(COPY_MILLISECONDS)).catch(() => {});
     copyText(
       changes.map((change) => JSON.stringify(change.toJson())).join("\n") + "\n",
       formatCount(changes.length, "change"),
@@ -314,8 +335,8 @@ class WatchView {
     this.draw();
   }
 
-  note(text) {
-    if (!this.notes.includes(text)) this.notes.push(text);
+  note(topic, content) {
+    this.notes.set(topic, content);
     this.draw();
   }
 
@@ -348,9 +369,10 @@ class WatchView {
       this.counts,
       (this.isLive || count > 0) && h("span", null, formatCount(count, "change")),
       droppedCount > 0 && h("span", null, `oldest ${formatNumber(droppedCount)} discarded`),
-      this.notes.map((note) => h("span", null, note)),
+      Array.from(this.notes.values(), (note) => h("span", null, note)),
     );
     this.list.draw();
+    this.loadTimes();
   }
 
   /** Returns the placeholder for an empty list. */
