@@ -3,8 +3,13 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use test_support::{
-    http::{Client, Request},
+    http::{Client, Request, Response},
     server::Server,
+};
+
+use super::{
+    access::{self, Access},
+    page::Page,
 };
 
 /// The maximum number of writes per transaction.
@@ -25,6 +30,21 @@ impl Dashboard {
         Dashboard::of(Server::start(&flags))
     }
 
+    /// Starts a single member for each variant of [`Access::each`].
+    pub fn each() -> impl Iterator<Item = Dashboard> {
+        Access::each().map(|access| Dashboard::start().with(access))
+    }
+
+    /// Enables authentication if `access` needs it.
+    pub fn with(self, access: Access) -> Dashboard {
+        Dashboard { token: access.enable(self.server.client_addr()), ..self }
+    }
+
+    /// Returns how a page reaches this member.
+    pub fn access(&self) -> Access {
+        if self.token.is_some() { Access::SignedIn } else { Access::Anonymous }
+    }
+
     /// Wraps a running member.
     pub fn of(server: Server) -> Dashboard {
         Dashboard { server, token: None }
@@ -35,15 +55,30 @@ impl Dashboard {
         format!("http://{}/ui/{view}", self.server.client_addr())
     }
 
-    /// Calls an RPC through the JSON gateway.
-    pub fn call(&self, rpc: &str, message: &Value) -> Value {
-        let mut request = Request::new("POST", &format!("/v3/{rpc}")).body(message.to_string());
+    /// Opens a route, and signs in as root if authentication is enabled.
+    pub fn open(&self, view: &str) -> Page<'static> {
+        self.access().open(&self.url(view))
+    }
+
+    /// Sends a request, as root if authentication is enabled. It must not fail.
+    pub fn send(&self, mut request: Request) -> Response {
         if let Some(token) = &self.token {
             request = request.header("Authorization", token);
         }
         let response = Client::new(self.server.client_addr()).send(&request).unwrap();
-        assert_eq!(response.status(), 200, "{rpc}: {}", response.text());
-        serde_json::from_str(&response.text()).unwrap()
+        assert!(response.status() < 300, "{} {}", response.status(), response.text());
+        response
+    }
+
+    /// Calls an RPC through the JSON gateway.
+    pub fn call(&self, rpc: &str, message: &Value) -> Value {
+        access::call(self.server.client_addr(), self.token.as_deref(), rpc, message)
+    }
+
+    /// Polls a folder for up to a second, as a watcher with these parameters.
+    pub fn poll_once(&self, folder: &str, since: u64, parameters: &str) {
+        let target = format!("/kv{folder}?prefix&wait&timeout=1&since={since}&{parameters}");
+        self.send(Request::new("GET", &target));
     }
 
     /// Writes a key.
@@ -74,25 +109,8 @@ impl Dashboard {
         Some(String::from_utf8(STANDARD.decode(value).unwrap()).unwrap())
     }
 
-    /// Enables authentication, with the users `root` (password `root`) and `ann` (password
-    /// `secret`). `grants` lists ann's permissions, each as `READ`, `WRITE` or `READWRITE` and a
-    /// key prefix.
+    /// Calls [`access::enable_authentication`], and makes later requests as root.
     pub fn enable_authentication(&mut self, grants: &[(&str, &str)]) {
-        for (name, password) in [("root", "root"), ("ann", "secret")] {
-            self.call("auth/user/add", &json!({ "name": name, "password": password }));
-            self.call("auth/role/add", &json!({ "name": name }));
-            self.call("auth/user/grant", &json!({ "user": name, "role": name }));
-        }
-        for (permission, prefix) in grants {
-            let mut range_end = prefix.as_bytes().to_vec();
-            *range_end.last_mut().expect("a prefix") += 1;
-            let (key, range_end) = (STANDARD.encode(prefix), STANDARD.encode(range_end));
-            let permission = json!({ "permType": permission, "key": key, "range_end": range_end });
-            self.call("auth/role/grant", &json!({ "name": "ann", "perm": permission }));
-        }
-        self.call("auth/enable", &json!({}));
-        let root = json!({ "name": "root", "password": "root" });
-        let response = self.call("auth/authenticate", &root);
-        self.token = response["token"].as_str().map(str::to_owned);
+        self.token = Some(access::enable_authentication(self.server.client_addr(), grants));
     }
 }

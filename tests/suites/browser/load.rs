@@ -4,7 +4,6 @@
 use std::thread;
 
 use super::{
-    browser::Browser,
     dashboard::Dashboard,
     locator::{Locator, role},
     page::Page,
@@ -48,32 +47,35 @@ fn write_changes(dashboard: &Dashboard) {
 
 #[test]
 fn large_folder_needs_few_requests_and_elements() {
-    let browser = Browser::shared();
-    let dashboard = Dashboard::start();
-    dashboard.put_all((0..KEYS).map(|number| (format!("big/key-{number:05}"), "value one")));
-    let page = browser.open(&dashboard.url("#/keys?key=big/"));
-    page.wait(".folder-table tbody tr");
-    assert_few_elements(&page);
-    page.click(entry(5));
-    page.wait(".value");
-    page.press("End");
-    page.wait(entry(KEYS - 1));
-    page.press("Home");
-    page.wait(entry(5));
-    let requests = take_request_count(&page);
-    assert!((1..OPEN_REQUESTS_MAX).contains(&requests), "{requests} requests to open the folder");
+    for dashboard in Dashboard::each() {
+        dashboard.put_all((0..KEYS).map(|number| (format!("big/key-{number:05}"), "value one")));
+        let page = dashboard.open("#/keys?key=big/");
+        page.wait(".folder-table tbody tr");
+        assert_few_elements(&page);
+        page.click(entry(5));
+        page.wait(".value");
+        page.press("End");
+        page.wait(entry(KEYS - 1));
+        page.press("Home");
+        page.wait(entry(5));
+        let requests = take_request_count(&page);
+        assert!(
+            (1..OPEN_REQUESTS_MAX).contains(&requests),
+            "{requests} requests to open the folder"
+        );
 
-    thread::scope(|scope| {
-        scope.spawn(|| write_changes(&dashboard));
-        for number in [10, 11, 12] {
-            page.click(entry(number));
-            page.wait_until(&format!("document.title.startsWith('big/key-{number:05}')"));
-        }
-    });
-    // Changes arrive in order, so the page has processed all others when it shows this one.
-    dashboard.put("big/key-00012", "value three");
-    page.wait_text("value three");
-    let requests = take_request_count(&page);
-    assert!(requests < CHANGE_REQUESTS_MAX, "{requests} requests for {CHANGES} changes");
-    assert_few_elements(&page);
+        thread::scope(|scope| {
+            scope.spawn(|| write_changes(&dashboard));
+            for number in [10, 11, 12] {
+                page.click(entry(number));
+                page.wait_until(&format!("document.title.startsWith('big/key-{number:05}')"));
+            }
+        });
+        // Changes arrive in order, so the page has processed all others when it shows this one.
+        dashboard.put("big/key-00012", "value three");
+        page.wait_text("value three");
+        let requests = take_request_count(&page);
+        assert!(requests < CHANGE_REQUESTS_MAX, "{requests} requests for {CHANGES} changes");
+        assert_few_elements(&page);
+    }
 }

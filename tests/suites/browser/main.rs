@@ -2,11 +2,13 @@
 //!
 //! Set `SCREENSHOTS` to a directory to save screenshots there.
 
+mod access;
 mod actors;
 mod bad_day;
 mod browser;
 mod dashboard;
 mod driver;
+mod editing;
 mod examples;
 mod firefox;
 mod folder_table;
@@ -14,9 +16,13 @@ mod keyboard;
 mod keys_view;
 mod load;
 mod locator;
+mod network;
 mod page;
 mod problems;
 mod reverse_proxy;
 mod services_view;
+mod sessions;
 mod sign_in;
+mod status;
 mod views;
+mod watch_view;

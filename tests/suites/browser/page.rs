@@ -89,6 +89,11 @@ impl<'a> Page<'a> {
         self.wait_until("document.readyState === 'complete'");
     }
 
+    /// Changes the URL's fragment, such as to `#/keys/app/`, without loading the page again.
+    pub fn visit(&self, fragment: &str) {
+        self.eval(&format!("location.hash = {}", Value::from(fragment)));
+    }
+
     /// Reloads the page and waits until it is loaded.
     pub fn reload(&self) {
         self.eval("window.isOldPage = true");
@@ -171,6 +176,19 @@ impl<'a> Page<'a> {
         self.click(field);
         self.press("Control+a");
         self.send("Input.insertText", json!({ "text": text })).unwrap();
+    }
+
+    /// Pastes text into the focused element through the clipboard, which keeps its line endings.
+    pub fn paste(&self, text: &str) {
+        self.eval(&format!(
+            "addEventListener('copy', event => {{
+                event.clipboardData.setData('text/plain', {});
+                event.preventDefault();
+            }}, {{ once: true }})",
+            Value::from(text)
+        ));
+        self.press("Control+c");
+        self.press("Control+v");
     }
 
     /// Returns the visible text of an element.

@@ -14,7 +14,6 @@ use super::{
     browser::Browser,
     dashboard::Dashboard,
     locator::{button, field, link, role, text},
-    page::Page,
 };
 
 /// `/login` sets the session cookie. The cookie `fail` makes the proxy respond by itself.
@@ -75,10 +74,6 @@ impl Nginx {
     }
 }
 
-fn go_to(page: &Page, route: &str) {
-    page.eval(&format!("location.hash = '{route}'"));
-}
-
 #[test]
 fn all_views_work_under_a_sub_path_behind_a_sign_in_proxy() {
     let browser = Browser::shared();
@@ -96,7 +91,7 @@ fn all_views_work_under_a_sub_path_behind_a_sign_in_proxy() {
     page.wait(role("treeitem", "app/, 2 keys"));
     assert_eq!(page.eval("location.pathname"), "/callboard/ui/");
 
-    go_to(&page, "#/keys/app//name");
+    page.visit("#/keys/app//name");
     page.wait_text("first");
     dashboard.put("/app//name", "second");
     page.wait_text("second");
@@ -107,7 +102,7 @@ fn all_views_work_under_a_sub_path_behind_a_sign_in_proxy() {
     page.wait_text("Saved as revision");
     assert_eq!(dashboard.get("/app//name").unwrap(), "third");
 
-    go_to(&page, "#/keys/many/");
+    page.visit("#/keys/many/");
     page.click(button("Next page"));
     page.wait(link("key-0199"));
     page.fill(role("searchbox", "Search keys"), "key-");
@@ -121,43 +116,45 @@ fn all_views_work_under_a_sub_path_behind_a_sign_in_proxy() {
 
 #[test]
 fn responses_of_the_proxy_are_not_taken_for_those_of_the_member() {
-    let browser = Browser::shared();
-    let mut dashboard = Dashboard::start();
-    let nginx = Nginx::start(dashboard.server.client_addr());
-    dashboard.put_all([("a", "value of a"), ("b", "value of b")]);
-    let page = browser.open(&nginx.url());
-    page.wait(role("treeitem", "a"));
-    for problem in ["status of 403", "status of 404", "status of 502", "net::ERR_"] {
-        page.allow_problem(problem);
-    }
-    let expect = |shown: &str| {
-        page.wait_text(shown);
-        let text = page.text();
-        for wrong in ["<", "nginx", "does not exist", "was deleted", "permission", "No keys"] {
-            assert!(!text.contains(wrong), "{wrong} in {text}");
+    for mut dashboard in Dashboard::each() {
+        let nginx = Nginx::start(dashboard.server.client_addr());
+        dashboard.put_all([("a", "value of a"), ("b", "value of b")]);
+        let page = dashboard.access().open(&nginx.url());
+        page.wait(role("treeitem", "a"));
+        for problem in ["status of 403", "status of 404", "status of 502", "net::ERR_"] {
+            page.allow_problem(problem);
         }
-    };
-    for (cookie, shown) in [
-        ("fail=404", "the proxy responded with 404 Not Found"),
-        ("fail=403", "the proxy responded with 403 Forbidden"),
-        ("fail=200", "Your session with the proxy has expired"),
-        ("session=old", "Your session with the proxy has expired"),
-    ] {
-        page.eval(&format!("document.cookie = '{cookie}; path=/'"));
-        go_to(&page, "#/keys?key=a");
-        expect(shown);
-        page.screenshot(&format!("proxy-{cookie}"));
-        page.eval("document.cookie = 'fail=; path=/'; document.cookie = 'session=valid; path=/'");
-        go_to(&page, "#/keys?key=b");
-        page.wait_text("value of b");
-        page.wait_gone(text(shown));
+        let expect = |shown: &str| {
+            page.wait_text(shown);
+            let text = page.text();
+            for wrong in ["<", "nginx", "does not exist", "was deleted", "permission", "No keys"] {
+                assert!(!text.contains(wrong), "{wrong} in {text}");
+            }
+        };
+        for (cookie, shown) in [
+            ("fail=404", "the proxy responded with 404 Not Found"),
+            ("fail=403", "the proxy responded with 403 Forbidden"),
+            ("fail=200", "Your session with the proxy has expired"),
+            ("session=old", "Your session with the proxy has expired"),
+        ] {
+            page.eval(&format!("document.cookie = '{cookie}; path=/'"));
+            page.visit("#/keys?key=a");
+            expect(shown);
+            page.screenshot(&format!("proxy-{cookie}"));
+            page.eval(
+                "document.cookie = 'fail=; path=/'; document.cookie = 'session=valid; path=/'",
+            );
+            page.visit("#/keys?key=b");
+            page.wait_text("value of b");
+            page.wait_gone(text(shown));
+        }
+        dashboard.server.kill();
+        expect("(the proxy responded with 502 Bad Gateway). Retrying");
+        dashboard.server.restart();
+        dashboard.put("b", "after the restart");
+        page.wait_text("after the restart");
+        page.wait_gone(text("Retrying"));
     }
-    dashboard.server.kill();
-    expect("(the proxy responded with 502 Bad Gateway). Retrying");
-    dashboard.server.restart();
-    dashboard.put("b", "after the restart");
-    page.wait_text("after the restart");
-    page.wait_gone(text("Retrying"));
 }
 
 #[test]

@@ -8,51 +8,52 @@ use super::{
 
 #[test]
 fn instances_appear_and_disappear_without_a_reload() {
-    let browser = Browser::shared();
-    let dashboard = Dashboard::start();
-    let page = browser.open(&dashboard.url(""));
-    page.click(link("Services"));
-    page.wait_text("No services are registered");
-    page.screenshot("services-empty");
-    let described = r#"{"host":"::1","port":81,"tags":["canary"],"meta":{"zone":"<b>a</b>"}}"#;
-    dashboard.put_all([("/services/web/a", "10.0.0.1:80"), ("/services/web/b", described)]);
-    page.wait(link("web, 2 instances"));
-    for shown in ["10.0.0.1:80", "[::1]:81", "canary", "zone=<b>a</b>"] {
-        page.wait_text(shown);
+    for dashboard in Dashboard::each() {
+        let page = dashboard.open("");
+        page.click(link("Services"));
+        page.wait_text("No services are registered");
+        page.screenshot("services-empty");
+        let described = r#"{"host":"::1","port":81,"tags":["canary"],"meta":{"zone":"<b>a</b>"}}"#;
+        dashboard.put_all([("/services/web/a", "10.0.0.1:80"), ("/services/web/b", described)]);
+        page.wait(link("web, 2 instances"));
+        for shown in ["10.0.0.1:80", "[::1]:81", "canary", "zone=<b>a</b>"] {
+            page.wait_text(shown);
+        }
+        dashboard.put("/services/web/a", "10.0.0.9:80");
+        page.wait_text("10.0.0.9:80");
+        dashboard
+            .put_all([("/services/db/main", "db.example:5432"), ("/services/web/c", "no port")]);
+        page.wait_text("1 invalid registration skipped");
+        page.wait(link("/services/web/c"));
+        page.screenshot("services");
+        page.fill(role("searchbox", "Filter instances"), "CANARY");
+        page.wait_gone(text("10.0.0.9:80"));
+        dashboard.delete("/services/web/b");
+        page.wait_text("No instances.");
+        page.click(link("db, 1 instance"));
+        page.click(link("main"));
+        page.wait_until("location.hash === '#/keys/services/db/main'");
     }
-    dashboard.put("/services/web/a", "10.0.0.9:80");
-    page.wait_text("10.0.0.9:80");
-    dashboard.put_all([("/services/db/main", "db.example:5432"), ("/services/web/c", "no port")]);
-    page.wait_text("1 invalid registration skipped");
-    page.wait(link("/services/web/c"));
-    page.screenshot("services");
-    page.fill(role("searchbox", "Filter instances"), "CANARY");
-    page.wait_gone(text("10.0.0.9:80"));
-    dashboard.delete("/services/web/b");
-    page.wait_text("No instances.");
-    page.click(link("db, 1 instance"));
-    page.click(link("main"));
-    page.wait_until("location.hash === '#/keys/services/db/main'");
 }
 
 #[test]
 fn buttons_drain_and_resume_instances_and_hosts() {
-    let browser = Browser::shared();
-    let dashboard = Dashboard::start();
-    dashboard.put_all([("/services/web/a b", "[::1]:80"), ("/services/web/c", "[::1]:81")]);
-    let page = browser.open(&dashboard.url("#/services/web"));
-    for (subject, key, summary) in [
-        ("web/a b", "/services/_drained/instances/web/a b", "2 instances, 1 drained"),
-        ("host ::1", "/services/_drained/hosts/::1", "2 instances, 2 drained"),
-    ] {
-        page.click(button(&format!("Drain {subject}")));
-        page.click(button("Drain"));
-        page.wait_text(summary);
-        assert!(dashboard.get(key).is_some());
-        page.screenshot("services-drained");
-        page.click(button(&format!("Resume {subject}")));
-        page.wait_gone(text(summary));
-        assert_eq!(dashboard.get(key), None);
+    for dashboard in Dashboard::each() {
+        dashboard.put_all([("/services/web/a b", "[::1]:80"), ("/services/web/c", "[::1]:81")]);
+        let page = dashboard.open("#/services/web");
+        for (subject, key, summary) in [
+            ("web/a b", "/services/_drained/instances/web/a b", "2 instances, 1 drained"),
+            ("host ::1", "/services/_drained/hosts/::1", "2 instances, 2 drained"),
+        ] {
+            page.click(button(&format!("Drain {subject}")));
+            page.click(button("Drain"));
+            page.wait_text(summary);
+            assert!(dashboard.get(key).is_some());
+            page.screenshot("services-drained");
+            page.click(button(&format!("Resume {subject}")));
+            page.wait_gone(text(summary));
+            assert_eq!(dashboard.get(key), None);
+        }
     }
 }
 

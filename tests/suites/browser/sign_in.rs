@@ -33,7 +33,7 @@ fn permissions_limit_reads_and_writes() {
     page.wait(role("treeitem", "open/, 1 key"));
     page.wait(role("treeitem", "seen/, 1 key"));
     assert!(!page.text().contains("secret") && !page.text().contains("other"), "{}", page.text());
-    page.eval("location.hash = '#/keys?key=app/open/a'");
+    page.visit("#/keys?key=app/open/a");
     page.click(button("Edit"));
     page.fill(field("Value"), "new");
     page.click(button("Save…"));
@@ -57,9 +57,9 @@ fn permissions_limit_reads_and_writes() {
     page.fill(field("Key"), "app/open/new");
     page.click(button("Create"));
     page.wait_text("app/open/new created");
-    page.eval("location.hash = '#/keys?key=other'");
+    page.visit("#/keys?key=other");
     page.wait_text("You do not have permission to read this key");
-    page.eval("location.hash = '#/watch?key=app/'");
+    page.visit("#/watch?key=app/");
     page.wait_text("You do not have permission to read all keys under app/.");
     page.wait(link("app/seen/"));
     page.click(link("app/open/"));

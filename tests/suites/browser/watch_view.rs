@@ -1,0 +1,121 @@
+//! Tests that the Watch view shows each change once and with its time, despite broken connections.
+
+use serde_json::{Value, json};
+use test_support::http::Request;
+
+use super::{
+    access::{ANN, grant_to_ann, sign_in},
+    browser::Browser,
+    dashboard::Dashboard,
+    locator::{button, field},
+    network::Network,
+    page::Page,
+};
+
+/// Returns the changes that the view copies.
+fn copy_changes(page: &Page) -> Vec<Value> {
+    page.eval("void (navigator.clipboard.writeText = async text => { window.copied = text; })");
+    page.click(button("Copy as JSON"));
+    page.wait_until("window.copied !== undefined");
+    let lines = page.eval("copied");
+    lines.as_str().unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+#[test]
+fn a_revision_that_is_interrupted_is_listed_once() {
+    let dashboard = Dashboard::start();
+    dashboard.put_all((0..2000).map(|number| (format!("/app/{number:04}"), "")));
+    let page = Network::open(&dashboard.url("#/watch/app/"));
+    page.wait_text("Live");
+    Network(&page).break_stream_after(50_000);
+    dashboard.send(Request::new("DELETE", "/kv/app/?prefix"));
+    dashboard.put("/app/last", "the end");
+    page.wait_text("the end");
+    page.wait_until("network.bytesLeft === undefined");
+    assert_eq!(copy_changes(&page).len(), 2001);
+}
+
+#[test]
+fn every_change_has_the_time_at_which_it_was_made() {
+    /// This is more than the list renders.
+    const CHANGES: u64 = 70;
+    let dashboard = Dashboard::start();
+    let put_many = || (0..CHANGES).for_each(|number| dashboard.put("/app/n", &number.to_string()));
+    put_many();
+    let page = Network::open(&dashboard.url("#/watch/app/?since=all"));
+    page.wait_text("70 changes");
+    Network(&page).disconnect();
+    put_many();
+    Network(&page).reconnect();
+    page.wait_text("140 changes");
+    page.wait_until("[...document.querySelectorAll('time')].every(time => time.textContent)");
+
+    let revisions: Vec<u64> = (2..2 + 2 * CHANGES).collect();
+    let times = dashboard.call("history/revisiontimes", &json!({ "revisions": revisions }));
+    let expected = page.eval(&format!(
+        "{}.map(({{ time }}) => new Date(Number(time) / 1e6).toISOString())",
+        times["revisions"]
+    ));
+    let copied: Value = copy_changes(&page).iter().map(|change| change["time"].clone()).collect();
+    assert_eq!(copied, expected);
+}
+
+#[test]
+fn a_compaction_drops_only_the_compacted_changes() {
+    let dashboard = Dashboard::start();
+    let page = Network::open(&dashboard.url("#/watch/app/"));
+    page.allow_problem("status of 410");
+    page.wait_text("Live");
+    dashboard.put("/app/n", "2");
+    page.wait_text("1 change");
+    Network(&page).disconnect();
+    for revision in 3..=7 {
+        dashboard.put("/app/n", &revision.to_string());
+    }
+    dashboard.call("kv/compaction", &json!({ "revision": 5 }));
+    Network(&page).reconnect();
+    page.wait_text("compacted");
+    dashboard.put("/app/n", "the end");
+    page.wait_text("the end");
+    let revisions: Value = copy_changes(&page).iter().map(|it| it["revision"].clone()).collect();
+    assert_eq!(revisions, json!([2, 6, 7, 8]));
+    page.wait_text("Changes up to revision 5 may be missing");
+}
+
+#[test]
+fn a_watch_that_starts_while_the_member_is_down_recovers() {
+    let mut dashboard = Dashboard::start();
+    dashboard.put("/app/mode", "earlier");
+    let page = dashboard.open("#/services");
+    page.allow_problem("net::ERR_");
+    page.wait_text("No services are registered");
+    dashboard.server.kill();
+    page.visit("#/watch/app/?since=1");
+    page.wait_text("Reconnecting…");
+    dashboard.server.restart();
+    page.wait_text("earlier");
+}
+
+#[test]
+fn enter_retries_a_watch_that_has_failed() {
+    let mut dashboard = Dashboard::start();
+    dashboard.enable_authentication(&[("READ", "/other/")]);
+    let page = Browser::shared().open(&dashboard.url("#/watch/app/"));
+    page.allow_problem("status of 403");
+    sign_in(&page, ANN);
+    page.wait_text("Readable prefixes");
+    dashboard.call("auth/role/grant", &grant_to_ann("READ", "/app/"));
+    page.click(field("Key prefix"));
+    page.press("Enter");
+    page.wait_text("Live");
+    assert!(!page.text().contains("Readable prefixes"));
+}
+
+#[test]
+fn a_start_that_cannot_be_used_is_reported() {
+    let dashboard = Dashboard::start();
+    let page = dashboard.open("#/watch/?since=yesterday");
+    page.wait_text("Invalid value for since: \"yesterday\"");
+    page.visit("#/watch/?since=99");
+    page.wait_text("The store has only reached revision 1.");
+}
