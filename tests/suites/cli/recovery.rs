@@ -159,7 +159,7 @@ fn a_check_can_execute_the_new_file() {
 }
 
 #[test]
-fn only_a_new_file_gets_the_mode_whatever_the_umask() {
+fn the_file_gets_the_mode_whatever_the_umask_and_its_old_mode() {
     let server = start_server();
     let path = server.dir().join("out");
     let render = |umask: &str, options: &str| {
@@ -175,10 +175,16 @@ fn only_a_new_file_gets_the_mode_whatever_the_umask() {
     let (mode, output) = render("077", "--mode=640 --check='stat -c %a'");
     assert_eq!((mode, &*output.stdout), (0o640, "640\n"));
 
-    write(&server, "out", "old");
-    fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-    let (mode, output) = render("022", "--mode=0600");
-    assert!(mode == 0o644 && output.stderr.contains("out keeps its mode 0644"), "{output:?}");
+    for (old, options, expected) in [
+        ("old", "", 0o644),
+        ("old", "--mode=0600", 0o600),
+        ("green", "--mode=0600", 0o600),
+        ("old", "--mode=0600 --check='stat -c %a {} | grep 600'", 0o600),
+    ] {
+        write(&server, "out", old);
+        fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        assert_eq!(render("077", options).0, expected, "{old}, {options}");
+    }
     assert_eq!(run_line(&server, "render color.j2 - --mode=0600").status, 128);
 }
 

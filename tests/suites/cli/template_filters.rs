@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use test_support::server::Server;
+use test_support::{programs, server::Server};
 
 use crate::{
     harness::{run, run_with_input, succeed},
@@ -31,6 +31,80 @@ fn filters_give_the_results_of_ansible() {
 }
 
 #[test]
+fn generated_inputs_give_the_results_of_jinja_and_ansible() {
+    programs::require_built("ansible", "ansible/bin/ansible");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts/compare-filters");
+    let mut comparison = Command::new(programs::require("python3"));
+    assert!(comparison.arg(script).arg(programs::callboard()).status().unwrap().success());
+}
+
+#[test]
+fn a_misspelled_attribute_fails_wherever_it_is_used() {
+    let server = Server::start(&[]);
+    succeed(&server, "put /services/web/a 10.0.0.1:80");
+    let render = |expression: &str| {
+        let template = format!("{{% set web = service('web') %}}{{{{ {expression} }}}}");
+        run_with_input(&server, &["render", "-", "-"], template)
+    };
+    for expression in [
+        "web | map(attribute='NAME') | join(',')",
+        "web | map(attribute='NAME') | list",
+        "web | map(attribute='NAME') | select('ne', 1) | list",
+        "web | map(attribute='NAME') | select | list",
+        "web | selectattr('NAME') | length",
+        "web | join(',', 'NAME')",
+        "web | selectattr('NAME', 'eq', 80) | list",
+        "web | sort(attribute='id,NAME') | length",
+        "web | sum(attribute='NAME')",
+        "web | unique(attribute='NAME') | length",
+        "web | groupby('NAME') | length",
+        "{'a': [web[0].NAME]}",
+        "[web[0].NAME] | string",
+        "'{}'.format(web[0].NAME)",
+    ] {
+        assert_eq!(render(&expression.replace("NAME", "port")).status, 0, "{expression}");
+        assert_eq!(render(&expression.replace("NAME", "prot")).status, 3, "{expression}");
+    }
+    for (expression, expected) in [
+        ("web | map(attribute='meta.zone') | select('defined') | list", "[]"),
+        ("web | map(attribute='meta.zone') | map('default', 'a') | join", "a"),
+        ("web | selectattr('meta.zone', 'defined') | list", "[]"),
+        ("web | groupby('meta.zone', default='a') | length", "1"),
+        ("['a' if false] | join", ""),
+    ] {
+        let output = render(expression);
+        assert_eq!((output.status, &*output.stdout), (0, expected), "{expression}: {output:?}");
+    }
+}
+
+#[test]
+fn a_condition_rejects_a_string_that_means_false() {
+    let server = Server::start(&[]);
+    fs::write(server.dir().join("part.j2"), "\n{% if key('/app/debug') %}{% endif %}").unwrap();
+    let templates = [
+        "{% if key('/app/debug') %}{% endif %}",
+        "{% if false %}{% elif false or folder('/app/').debug %}{% endif %}",
+        "{{ 'a' if not key('/app/debug') }}",
+        "{{ key('/app/debug') and 'a' }}",
+        "{% for item in keys('/app/') if item.value %}{% endfor %}",
+        "{{ keys('/app/') | selectattr('value') | length }}",
+        "{% include 'part.j2' %}",
+    ];
+    for (value, status) in [("false", 3), ("0", 3), ("Off\n", 3), ("true", 0), ("web", 0), ("", 0)]
+    {
+        assert_eq!(run(&server, &["put", "/app/debug", value]).status, 0);
+        for template in templates {
+            let output = run_with_input(&server, &["render", "-", "-"], template);
+            assert_eq!(output.status, status, "{value}, {template}: {output:?}");
+            assert_eq!(output.stderr.contains("| bool"), status != 0, "{output:?}");
+        }
+    }
+    succeed(&server, "put /app/debug 0");
+    let template = "{{ key('/app/debug') or 4 }}{{ 'a' if key('/app/debug') | bool else 'b' }}";
+    assert_eq!(run_with_input(&server, &["render", "-", "-"], template).stdout, "0b");
+}
+
+#[test]
 fn a_shell_reads_a_quoted_value_back() {
     let server = Server::start(&[]);
     for value in
@@ -51,14 +125,15 @@ fn a_shell_reads_a_quoted_value_back() {
 fn binary_values_can_only_be_encoded() {
     let server = Server::start(&[]);
     assert_eq!(run_with_input(&server, &["put", "/app/binary"], b"\xff\x00").status, 0);
-    let render = |filter| {
-        let template = format!("{{{{ folder('/app/').binary | {filter} }}}}");
-        run_with_input(&server, &["render", "-", "-"], template)
-    };
-    assert_eq!(render("b64encode").stdout, "/wA=");
-    for filter in ["quote", "regex_replace('a')", "from_yaml", "b64encode | b64decode"] {
-        let output = render(filter);
-        assert!(output.status == 3 && output.stderr.contains("text"), "{filter}: {output:?}");
+    for value in ["key('/app/binary')", "folder('/app/').binary", "keys('/app/')[0].value"] {
+        let render = |usage| {
+            run_with_input(&server, &["render", "-", "-"], format!("{{{{ {value} {usage} }}}}"))
+        };
+        assert_eq!(render("| b64encode").stdout, "/wA=");
+        for usage in ["", "~ 'a'", "| upper", "| tojson", "| quote", "| b64encode | b64decode"] {
+            let output = render(usage);
+            assert!(output.status == 3 && output.stderr.contains("text"), "{usage}: {output:?}");
+        }
     }
 }
 
@@ -104,38 +179,30 @@ fn fail_keeps_the_file_and_rejects_the_change() {
 }
 
 #[test]
-fn queries_of_other_tools_are_reported_if_they_find_nothing() {
+fn queries_of_other_tools_fail_if_they_find_nothing() {
     let server = Server::start(&[]);
-    for line in ["put /members/a 1", "put /hosts/*/a 1", "put /services/api.v1/a 10.0.0.1:80"] {
-        succeed(&server, line);
+    for key in ["/members/a", "/hosts/*/a", "/services/api.v1/a", "/services/web/a"] {
+        succeed(&server, &format!("put {key} 10.0.0.1:80"));
     }
-    for (call, count, warning) in [
-        ("keys('/members/*')", "0", r#"keys("/members/")"#),
-        ("folder('/members/a?/port')", "0", r#"keys("/members/")"#),
-        ("service('tag.web')", "0", r#"service("web", tag="tag")"#),
-        ("service('web@dc1|passing')", "0", r#"service("web")"#),
-        ("keys('/hosts/*')", "1", ""),
-        ("keys('/empty/')", "0", ""),
-        ("service('api.v1')", "1", ""),
-        ("service('api.v1', tag='other')", "0", ""),
-        ("service('web')", "0", ""),
+    for (call, expected) in [
+        ("keys('/members/*')", Err(r#"keys("/members/")"#)),
+        ("folder('/members/a?/port')", Err(r#"keys("/members/")"#)),
+        ("service('tag.web')", Err(r#"service("web", tag="tag")"#)),
+        ("service('db@dc1|passing')", Err(r#"service("db")"#)),
+        ("keys('/members/*', literal=true)", Ok("0")),
+        ("service('tag.web', literal=true)", Ok("0")),
+        ("keys('/hosts/*')", Ok("1")),
+        ("keys('/empty/')", Ok("0")),
+        ("service('api.v1')", Ok("1")),
+        ("service('api.v1', tag='other')", Ok("0")),
+        ("service('api.v2')", Ok("0")),
+        ("service('db')", Ok("0")),
     ] {
         let output =
             run_with_input(&server, &["render", "-", "-"], format!("{{{{ {call} | length }}}}"));
-        assert_eq!((output.status, &*output.stdout), (0, count), "{call}");
-        assert_eq!(output.stderr.is_empty(), warning.is_empty(), "{call}: {output:?}");
-        assert!(output.stderr.contains(warning), "{call}: {output:?}");
+        match expected {
+            Ok(count) => assert_eq!((&*output.stdout, &*output.stderr), (count, ""), "{call}"),
+            Err(remedy) => assert!(output.status == 3 && output.stderr.contains(remedy), "{call}"),
+        }
     }
-}
-
-#[test]
-fn a_warning_is_not_repeated_for_each_change() {
-    let server = Server::start(&[]);
-    let template = "{{ keys('/a/*') }}{{ keys(key('/other', '/empty')) }}";
-    fs::write(server.dir().join("app.j2"), template).unwrap();
-    let render = running::start(&server, &["render", "app.j2", "out"]);
-    render.wait_for_line("no keys in /a/*/");
-    succeed(&server, "put /other /b/*");
-    let next = render.wait_for_line("warning");
-    assert!(next.contains("no keys in /b/*/"), "{next}");
 }

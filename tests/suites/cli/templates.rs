@@ -197,12 +197,18 @@ fn drains_need_only_the_permissions_for_their_service() {
     }
     fs::write(server.dir().join("app.j2"), "count {{ service('web') | length }}\n").unwrap();
     let args = ["--user=ann:ann", "render", "app.j2", "out", "--reload=cat out"];
+    for denied in [&args[..], &["--user=ann:ann", "services", "web"]] {
+        let output = run(&server, denied);
+        assert!(output.status != 0 && output.stderr.contains("/services/_drained/"), "{output:?}");
+    }
+    fs::write(server.dir().join("all.j2"), "{{ service('web', all=true) | length }}").unwrap();
+    assert_eq!(run(&server, &["--user=ann:ann", "render", "all.j2", "-"]).stdout, "1");
+    for permission in
+        ["readwrite /services/_drained/instances/web/", "read /services/_drained/hosts/"]
+    {
+        succeed("root", &format!("role grant-permission web {permission} --prefix"));
+    }
     let running = running::start(&server, &args);
-    running.wait_for_line("count 1");
-    succeed(
-        "root",
-        "role grant-permission web readwrite /services/_drained/instances/web/ --prefix",
-    );
     running.wait_for_line("count 0");
     succeed("ann", "services resume web a");
     running.wait_for_line("count 1");

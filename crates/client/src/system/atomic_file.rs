@@ -25,6 +25,24 @@ use tempfile::{NamedTempFile, TempPath};
 
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
+/// The permissions of a file that is written.
+#[derive(Clone, Copy, Debug)]
+pub enum Mode {
+    /// A new file gets these, subject to the umask. An existing file keeps its own.
+    IfNew(u32),
+    /// The file gets exactly these before it has the new content.
+    Exact(u32),
+}
+
+impl Mode {
+    fn exact(self) -> Option<u32> {
+        match self {
+            Mode::IfNew(_) => None,
+            Mode::Exact(mode) => Some(mode),
+        }
+    }
+}
+
 /// A file that replaces another when committed. Until then it has a temporary name in the same
 /// directory; dropping it leaves the original unchanged.
 #[derive(Debug)]
@@ -33,8 +51,7 @@ pub struct AtomicFile {
     file: NamedTempFile,
     /// The target is to be overwritten, and the temporary file stays private.
     is_in_place: bool,
-    /// The target does not exist.
-    is_new: bool,
+    mode: Mode,
 }
 
 /// An [`AtomicFile`] that is complete. Linux executes a file only if it is not open for writing.
@@ -43,12 +60,18 @@ pub struct ClosedFile {
     target: PathBuf,
     path: TempPath,
     is_in_place: bool,
+    mode: Mode,
 }
 
 impl AtomicFile {
     /// Creates the temporary file for `path` with `mode`, subject to the umask. If `path` exists,
     /// its permissions are kept instead. If it is a symlink, its target is replaced.
     pub fn create(path: &Path, mode: u32) -> io::Result<AtomicFile> {
+        AtomicFile::with_mode(path, Mode::IfNew(mode))
+    }
+
+    /// Like [`create`](Self::create), but can also change the permissions of an existing file.
+    pub fn with_mode(path: &Path, mode: Mode) -> io::Result<AtomicFile> {
         let (target, replaced) = match fs::canonicalize(path) {
             Ok(target) => {
                 let metadata = fs::metadata(&target)?;
@@ -81,24 +104,27 @@ impl AtomicFile {
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).suffix(&ending);
         let mut is_in_place = false;
-        let file = match &replaced {
-            Some(metadata) => {
-                // Keep the file private until it has the old file's permissions.
-                builder.permissions(Permissions::from_mode(0o600));
-                let file = builder.tempfile_in(folder).or_else(|error| {
-                    is_in_place = is_read_only(&error);
-                    if is_in_place { builder.tempfile().map_err(|_| error) } else { Err(error) }
-                })?;
-                // Other users may be able to reach the temporary directory, but not the target's.
-                is_in_place = is_in_place || !copy_access(file.as_file(), &target, metadata)?;
-                if is_in_place && metadata.mode() & 0o111 != 0 {
-                    file.as_file().set_permissions(Permissions::from_mode(0o700))?;
-                }
-                file
+        let file = if let Some(metadata) = &replaced {
+            // Keep the file private until it has the old file's permissions.
+            builder.permissions(Permissions::from_mode(0o600));
+            let file = builder.tempfile_in(folder).or_else(|error| {
+                is_in_place = is_read_only(&error);
+                if is_in_place { builder.tempfile().map_err(|_| error) } else { Err(error) }
+            })?;
+            // Other users may be able to reach the temporary directory, but not the target's.
+            is_in_place =
+                is_in_place || !copy_access(file.as_file(), &target, metadata, mode.exact())?;
+            if is_in_place && mode.exact().unwrap_or(metadata.mode()) & 0o111 != 0 {
+                file.as_file().set_permissions(Permissions::from_mode(0o700))?;
             }
-            None => builder.permissions(Permissions::from_mode(mode)).tempfile_in(folder)?,
+            file
+        } else {
+            let (Mode::IfNew(bits) | Mode::Exact(bits)) = mode;
+            let file = builder.permissions(Permissions::from_mode(bits)).tempfile_in(folder)?;
+            apply_mode(file.path(), mode)?;
+            file
         };
-        Ok(AtomicFile { target, file, is_in_place, is_new: replaced.is_none() })
+        Ok(AtomicFile { target, file, is_in_place, mode })
     }
 
     /// Returns the temporary path.
@@ -106,21 +132,13 @@ impl AtomicFile {
         self.file.path()
     }
 
-    /// Gives the file exactly this mode, whatever the umask, unless it replaces another file.
-    pub fn set_mode_if_new(&self, mode: u32) -> io::Result<()> {
-        if !self.is_new {
-            return Ok(());
-        }
-        self.file.as_file().set_permissions(Permissions::from_mode(mode))
-    }
-
     /// Ends the writing, and leaves the file under its temporary name.
     pub fn close(self) -> io::Result<ClosedFile> {
-        let AtomicFile { target, file, is_in_place, .. } = self;
+        let AtomicFile { target, file, is_in_place, mode } = self;
         if !is_in_place {
             file.as_file().sync_all()?;
         }
-        Ok(ClosedFile { target, path: file.into_temp_path(), is_in_place })
+        Ok(ClosedFile { target, path: file.into_temp_path(), is_in_place, mode })
     }
 
     /// Moves the file into place.
@@ -148,7 +166,20 @@ impl ClosedFile {
                 Err(failure) => return Err(failure.error),
             }
         }
+        apply_mode(&self.target, self.mode)?;
         overwrite(&self.target, File::open(&path)?)
+    }
+}
+
+/// Gives a file an exact mode. Only its owner can, so nothing is done if it already has that mode.
+fn apply_mode(path: &Path, mode: Mode) -> io::Result<()> {
+    match mode {
+        Mode::Exact(mode) if fs::metadata(path)?.mode() & 0o777 != mode => {
+            fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot set the mode {mode:04o}: {error}"))
+            })
+        }
+        _ => Ok(()),
     }
 }
 
@@ -184,14 +215,14 @@ impl Write for AtomicFile {
 
 /// Gives `new` the owner, group and permissions of the file at `path`. Returns `false` if only
 /// overwriting that file preserves them. If that is not possible either, the owner and group may
-/// change, unless the right to read the file depends on them.
-pub fn copy_access(new: &File, path: &Path, old: &Metadata) -> io::Result<bool> {
+/// change, unless the right to read the file depends on them. `mode` replaces the permissions.
+pub fn copy_access(new: &File, path: &Path, old: &Metadata, mode: Option<u32>) -> io::Result<bool> {
     if fchown(new, Some(old.uid()), Some(old.gid())).is_err() {
         _ = fchown(new, None, Some(old.gid()));
     }
     let actual = new.metadata()?;
     let (has_owner, has_group) = (actual.uid() == old.uid(), actual.gid() == old.gid());
-    let mut mode = old.mode() & 0o7777;
+    let mut mode = mode.unwrap_or(old.mode() & 0o7777);
     // As after `chown USER`, the group may have the same access as all other users.
     let has_acl = getxattr(path, ACL_ATTRIBUTE, &mut [0_u8; 0][..]).is_ok();
     let needs_group = has_acl || mode & 0o2070 != (mode & 0o007) << 3;
@@ -227,12 +258,20 @@ fn keep_acl(file: &File, old: &Path) -> io::Result<()> {
 
 /// Replaces a file, or creates it with `mode`. Streams are written to directly.
 pub fn write(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
+    write_with_mode(path, Mode::IfNew(mode), content)
+}
+
+/// Like [`write()`], but can also change the permissions of an existing file.
+pub fn write_with_mode(path: &Path, mode: Mode, content: &[u8]) -> io::Result<()> {
     if is_stream(path) {
         return open_stream(path)?.write_all(content);
     }
-    let mut file = match AtomicFile::create(path, mode) {
+    let mut file = match AtomicFile::with_mode(path, mode) {
         // A container with a read-only root may have no writable directory at all.
-        Err(error) if is_read_only(&error) && path.is_file() => return overwrite(path, content),
+        Err(error) if is_read_only(&error) && path.is_file() => {
+            apply_mode(path, mode)?;
+            return overwrite(path, content);
+        }
         file => file?,
     };
     file.write_all(content)?;

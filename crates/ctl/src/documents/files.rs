@@ -162,7 +162,7 @@ fn place(new: &Path, old: &Path) -> io::Result<()> {
             if metadata.len() == fs::metadata(&from)?.len() && fs::read(&to)? == fs::read(&from)? {
                 continue;
             }
-            is_in_place = !copy_access(&File::open(&from)?, &to, &metadata)?;
+            is_in_place = !copy_access(&File::open(&from)?, &to, &metadata, None)?;
         }
         if is_in_place {
             overwrite(&to, File::open(from)?)?;

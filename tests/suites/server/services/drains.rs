@@ -76,7 +76,7 @@ fn drains_apply_to_users_who_may_not_read_them() {
     assert_eq!(json(&drained)["instances"], json!([]));
     assert_eq!(send(&server, &as_ann("/services/web?wait&since=2")).body, drained.body);
     let (is_success, output) = try_command(&server, "--user=ann:ann services web");
-    assert!(is_success && output.contains("that it drains are included"), "{output}");
+    assert!(!is_success && output.contains("permission on /services/_drained/"), "{output}");
     assert!(!try_command(&server, "--user=ann:ann services resume --host 10.0.0.1").0);
     assert_eq!(send(&server, &Request::new("PUT", "/kv/services/_drained/hosts/h")).status(), 401);
 }

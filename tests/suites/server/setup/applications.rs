@@ -19,7 +19,9 @@ fn start(host: u8) -> (Workstation, Process) {
     station.ok(&format!("callboard setup cluster n1=$NET.{host} --dir prod"));
     let member = station.serve("n1");
     station.eventually("callboard put /app/color green");
-    station.ok("callboard setup client app --write /app/ --read /services/web/");
+    station.ok(
+        "callboard setup client app --write /app/ --read /services/web/ --read /services/_drained/",
+    );
     let script = format!(
         "export CALLBOARD_ENDPOINTS=https://$NET.{host}:2379 CALLBOARD_CACERT=prod/users/app/ca.crt\n\
          HOME=$HOME/empty exec callboard \"$@\""

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use minijinja::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::filters::failed;
+use super::filters::{Binary, failed};
 use crate::{
     commands::services::{check_name, drain_folders, folder_of, parse_drains},
     keys::folders::{folder_prefix, range_of},
@@ -27,14 +27,21 @@ use crate::{
 pub struct Fetch {
     /// The keys to read.
     pub request: RangeRequest,
-    /// Whether these are the drains, which count as none if the user may not read them.
-    pub is_drains: bool,
+    pub purpose: Purpose,
     /// Receives the keys. Dropping it aborts the rendering.
     pub reply: oneshot::Sender<Vec<KeyValue>>,
 }
 
-/// The warnings of one rendering.
-pub type Warnings = Arc<Mutex<BTreeSet<String>>>;
+/// Why keys are read, which determines the effect of a missing permission.
+#[derive(Clone, Copy)]
+pub enum Purpose {
+    /// The template has asked for them.
+    Content,
+    /// They are drains, of which the template's author may not know.
+    Drains,
+    /// They can only reveal a mistake, and count as none if the user may not read them.
+    Diagnosis,
+}
 
 /// A call of a function, with its key or prefix.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -42,9 +49,19 @@ enum Query {
     Key(Bytes),
     Keys(Bytes),
     Folder(Bytes),
-    /// The name of a service, and the tags that its instances must have.
-    Service(String, Vec<String>),
+    Service(ServiceQuery),
     Services,
+}
+
+/// The arguments of `service`.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct ServiceQuery {
+    name: String,
+    /// The tags that the instances must have.
+    tags: Vec<String>,
+    includes_drained: bool,
+    /// Whether the name is known not to be a query of consul-template.
+    is_literal: bool,
 }
 
 /// Reads keys on demand, once per rendering.
@@ -53,7 +70,7 @@ struct KeyReader {
     services_prefix: String,
     /// The result of each query; `None` for a key that does not exist.
     results: Mutex<HashMap<Query, Option<Value>>>,
-    warnings: Warnings,
+    binary_misuse: Arc<OnceLock<String>>,
 }
 
 impl KeyReader {
@@ -67,51 +84,74 @@ impl KeyReader {
             Query::Key(key) if key.is_empty() => None,
             Query::Key(key) => {
                 let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-                self.fetch(request, false)?.first().map(|found| to_value(&found.value))
+                self.fetch(request, Purpose::Content)?.first().map(|found| self.value_of(found))
             }
-            Query::Keys(prefix) => Some(list(&self.folder(prefix)?, prefix)),
-            Query::Folder(prefix) => Some(tree(&self.folder(prefix)?, prefix)),
+            Query::Keys(prefix) => Some(self.list(prefix)?),
+            Query::Folder(prefix) => Some(self.tree(prefix)?),
             Query::Services => Some(self.service_names()?),
             // A template may have found this name among the keys.
-            Query::Service(name, _) if name == DRAINS_NAME => Some(Vec::<Value>::new().into()),
-            Query::Service(name, tags) => Some(self.service(name, tags)?),
+            Query::Service(query) if query.name == DRAINS_NAME => Some(Vec::<Value>::new().into()),
+            Query::Service(query) => Some(self.service(query)?),
         };
         results.insert(query, result.clone());
         Ok(result)
     }
 
-    fn fetch(&self, request: RangeRequest, is_drains: bool) -> Result<Vec<KeyValue>, Error> {
+    fn fetch(&self, request: RangeRequest, purpose: Purpose) -> Result<Vec<KeyValue>, Error> {
         let (reply, keys) = oneshot::channel();
-        _ = self.fetches.blocking_send(Fetch { request, is_drains, reply });
+        _ = self.fetches.blocking_send(Fetch { request, purpose, reply });
         keys.blocking_recv().map_err(|_| failed("the keys could not be read".to_owned()))
     }
 
-    fn warn(&self, message: String) {
-        self.warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(message);
+    /// Converts bytes to text if possible. `subject` describes them in an error.
+    fn to_value(&self, bytes: &[u8], subject: impl FnOnce() -> String) -> Value {
+        if let Ok(text) = str::from_utf8(bytes) {
+            return text.into();
+        }
+        Value::from_object(Binary {
+            bytes: bytes.to_vec(),
+            message: format!("{} is not UTF-8 text; only b64encode accepts it", subject()),
+            misuse: Arc::clone(&self.binary_misuse),
+        })
     }
 
-    /// Returns the keys in a folder. confd accepts patterns here, but they are also valid names.
-    fn folder(&self, prefix: &Bytes) -> Result<Vec<KeyValue>, Error> {
-        let keys = self.fetch(range_of(prefix), false)?;
-        if keys.is_empty()
-            && let Some(wildcard) = prefix.iter().position(|byte| b"*?".contains(byte))
-        {
-            let slash = prefix[..wildcard].iter().rposition(|&byte| byte == b'/');
-            self.warn(format!(
-                "there are no keys in {}, because * and ? are not wildcards; keys(\"{}\") lists a \
-                 whole folder",
-                shown(prefix),
-                shown(&prefix[..slash.map_or(0, |slash| slash + 1)]),
-            ));
+    fn value_of(&self, found: &KeyValue) -> Value {
+        self.to_value(&found.value, || format!("the value of {}", shown(&found.key)))
+    }
+
+    fn list(&self, prefix: &Bytes) -> Result<Value, Error> {
+        let keys = self.fetch(range_of(prefix), Purpose::Content)?;
+        let entries = keys.iter().map(|found| {
+            let subject = || format!("the name {}", shown(&found.key));
+            BTreeMap::from([
+                ("key", self.to_value(&found.key, subject)),
+                ("name", self.to_value(&found.key[prefix.len()..], subject)),
+                ("value", self.value_of(found)),
+            ])
+        });
+        Ok(entries.map(Value::from).collect())
+    }
+
+    fn tree(&self, prefix: &Bytes) -> Result<Value, Error> {
+        let mut root = Node::default();
+        for found in self.fetch(range_of(prefix), Purpose::Content)? {
+            let path = str::from_utf8(&found.key[prefix.len()..]).map_err(|_| {
+                failed(format!("the name {} is not UTF-8 text; use keys()", shown(&found.key)))
+            })?;
+            let mut node = &mut root;
+            for name in path.split('/') {
+                node = node.children.entry(name.to_owned()).or_default();
+            }
+            node.value = Some(self.value_of(&found));
         }
-        Ok(keys)
+        Ok(root.into())
     }
 
     /// Returns the sorted names of the services that have a valid instance. A drain removes no name,
     /// because other parts of a configuration may refer to it.
     fn service_names(&self) -> Result<Value, Error> {
         let prefix = Bytes::from(self.services_prefix.clone());
-        let keys = self.fetch(range_of(&prefix), false)?;
+        let keys = self.fetch(range_of(&prefix), Purpose::Content)?;
         let names = keys.iter().filter_map(|found| {
             let (name, id) = str::from_utf8(&found.key[prefix.len()..]).ok()?.split_once('/')?;
             let is_instance = !id.is_empty() && Instance::parse(&found.value).is_ok();
@@ -120,22 +160,39 @@ impl KeyReader {
         Ok(names.collect::<BTreeSet<_>>().into_iter().map(Value::from).collect())
     }
 
-    /// Returns the valid instances of a service that have the tags and are not drained.
-    fn service(&self, name: &str, tags: &[String]) -> Result<Value, Error> {
+    /// Fails if a name without instances looks like `TAG.NAME@DATACENTER~NEAR|FILTER`, as in
+    /// consul-template. A dot is common in names, so it counts only if `NAME` has instances.
+    fn reject_consul_query(&self, query: &str) -> Result<(), Error> {
+        let tagged = query.split(['@', '~', '|']).next().unwrap_or_default();
+        let (name, call) = match tagged.rsplit_once('.') {
+            Some((tag, name)) => (name, format!("service({name:?}, tag={tag:?})")),
+            None => (tagged, format!("service({tagged:?})")),
+        };
+        let request = range_of(&folder_of(&self.services_prefix, name));
+        if tagged == query && (name == query || self.fetch(request, Purpose::Diagnosis)?.is_empty())
+        {
+            return Ok(());
+        }
+        Err(failed(format!(
+            "there is no service named {query:?}; write {call}, or add literal=true if that is its name"
+        )))
+    }
+
+    /// Returns the valid instances of a service that match the query.
+    fn service(&self, query: &ServiceQuery) -> Result<Value, Error> {
+        let ServiceQuery { name, tags, includes_drained, is_literal } = query;
         check_name(name).map_err(|error| failed(error.message))?;
         let prefix = &self.services_prefix;
         let folder = folder_of(prefix, name);
-        let keys = self.fetch(range_of(&folder), false)?;
-        if keys.is_empty()
-            && let Some(call) = call_for_consul_query(name)
-        {
-            self.warn(format!(
-                "there is no service named {name:?}; if that is a query of consul-template, write {call}"
-            ));
+        let keys = self.fetch(range_of(&folder), Purpose::Content)?;
+        if keys.is_empty() && !is_literal {
+            self.reject_consul_query(name)?;
         }
         let mut drains = Vec::new();
-        for folder in drain_folders(prefix, Some(name)) {
-            drains.extend(self.fetch(range_of(&folder), true)?);
+        if !includes_drained {
+            for folder in drain_folders(prefix, Some(name)) {
+                drains.extend(self.fetch(range_of(&folder), Purpose::Drains)?);
+            }
         }
         let drains = parse_drains(prefix, &drains);
         let instances = keys.iter().filter_map(|found| {
@@ -151,8 +208,7 @@ impl KeyReader {
     fn key(&self, key: String, default: Option<Value>) -> Result<Value, Error> {
         let name = shown(key.as_bytes());
         match self.get(Query::Key(key.into()))? {
-            Some(value) if value.as_str().is_some() => Ok(value),
-            Some(_) => Err(failed(format!("the value of {name} is not UTF-8 text"))),
+            Some(value) => Ok(value),
             None => default.ok_or_else(|| {
                 failed(format!(
                     "there is no key {name}; key() accepts a default as its second argument"
@@ -163,15 +219,16 @@ impl KeyReader {
 }
 
 /// Adds the functions. They block, so the template must be rendered on a separate thread.
+/// `binary_misuse` receives an error if the template uses binary data as text.
 pub fn add_to(
     environment: &mut Environment<'_>,
     fetches: mpsc::Sender<Fetch>,
     variables: Arc<BTreeMap<String, String>>,
     services_prefix: String,
-    warnings: Warnings,
+    binary_misuse: Arc<OnceLock<String>>,
 ) {
     let results = Mutex::default();
-    let shared = Arc::new(KeyReader { fetches, services_prefix, results, warnings });
+    let shared = Arc::new(KeyReader { fetches, services_prefix, results, binary_misuse });
     let reader = Arc::clone(&shared);
     environment.add_function("key", move |key: String, rest: Rest<Value>, named: Kwargs| {
         let by_name = named.has("default").then(|| named.get::<Value>("default")).transpose()?;
@@ -181,8 +238,15 @@ pub fn add_to(
     });
     for (name, query) in [("keys", Query::Keys as fn(Bytes) -> Query), ("folder", Query::Folder)] {
         let reader = Arc::clone(&shared);
-        environment.add_function(name, move |folder: String| {
-            reader.get(query(folder_prefix(&folder.into()))).map(Option::unwrap_or_default)
+        environment.add_function(name, move |folder: String, named: Kwargs| {
+            let is_literal = flag(&named, "literal")?;
+            named.assert_all_used()?;
+            let keys =
+                reader.get(query(folder_prefix(&folder.clone().into())))?.unwrap_or_default();
+            if !is_literal && keys.len() == Some(0) {
+                reject_wildcards(&folder)?;
+            }
+            Ok::<_, Error>(keys)
         });
     }
     let reader = Arc::clone(&shared);
@@ -196,9 +260,12 @@ pub fn add_to(
             }
             tags => tags.iter().map(Value::to_string).collect(),
         };
+        let includes_drained = flag(&named, "all")?;
+        let is_literal = flag(&named, "literal")?;
         named.assert_all_used()?;
         let tags = tags.iter().flat_map(|tags| tags.split(',')).map(|tag| tag.trim().to_owned());
-        let query = Query::Service(name, tags.filter(|tag| !tag.is_empty()).collect());
+        let tags = tags.filter(|tag| !tag.is_empty()).collect();
+        let query = Query::Service(ServiceQuery { name, tags, includes_drained, is_literal });
         shared.get(query).map(Option::unwrap_or_default)
     });
     environment.add_function("env", move |name: String, rest: Rest<Value>| {
@@ -209,14 +276,18 @@ pub fn add_to(
     environment.add_function("fail", |message: String| Err::<Value, _>(failed(message)));
 }
 
-/// Returns the call that corresponds to consul-template's `TAG.NAME@DATACENTER~NEAR|FILTER`, or `None`
-/// for a plain name.
-fn call_for_consul_query(query: &str) -> Option<String> {
-    let name = query.split(['@', '~', '|']).next()?;
-    match name.rsplit_once('.') {
-        Some((tag, name)) => Some(format!("service({name:?}, tag={tag:?})")),
-        None => (name != query).then(|| format!("service({name:?})")),
-    }
+fn flag(named: &Kwargs, name: &str) -> Result<bool, Error> {
+    Ok(named.get::<Option<bool>>(name)?.unwrap_or(false))
+}
+
+/// Fails if the name of an empty folder is a pattern for confd, although it is a valid name too.
+fn reject_wildcards(folder: &str) -> Result<(), Error> {
+    let Some(wildcard) = folder.find(['*', '?']) else { return Ok(()) };
+    let parent = &folder[..folder[..wildcard].rfind('/').map_or(0, |slash| slash + 1)];
+    Err(failed(format!(
+        "there are no keys in {folder:?}, because * and ? are not wildcards; write keys({parent:?}), \
+         or add literal=true if that is the folder's name"
+    )))
 }
 
 /// Returns the default argument, which may be `none`. A parameter of type `Option` cannot tell that
@@ -227,14 +298,6 @@ fn default_of(rest: &[Value], by_name: Option<&Value>) -> Result<Option<Value>, 
     }
     let defined = rest.iter().chain(by_name).filter(|value| !value.is_undefined());
     Ok(defined.min_by_key(|value| value.is_none()).cloned())
-}
-
-/// Returns a value for templates: text, or bytes if it is not UTF-8.
-fn to_value(bytes: &[u8]) -> Value {
-    match str::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => Value::from_bytes(bytes.to_vec()),
-    }
 }
 
 fn instance_value(id: &str, instance: Instance) -> Value {
@@ -251,29 +314,6 @@ fn instance_value(id: &str, instance: Instance) -> Value {
         ("tags", tags.into()),
         ("meta", meta.into()),
     ]))
-}
-
-fn list(keys: &[KeyValue], prefix: &[u8]) -> Value {
-    let entries = keys.iter().map(|found| {
-        BTreeMap::from([
-            ("key", to_value(&found.key)),
-            ("name", to_value(&found.key[prefix.len()..])),
-            ("value", to_value(&found.value)),
-        ])
-    });
-    entries.map(Value::from).collect()
-}
-
-fn tree(keys: &[KeyValue], prefix: &[u8]) -> Value {
-    let mut root = Node::default();
-    for found in keys {
-        let mut node = &mut root;
-        for name in String::from_utf8_lossy(&found.key[prefix.len()..]).split('/') {
-            node = node.children.entry(name.to_owned()).or_default();
-        }
-        node.value = Some(to_value(&found.value));
-    }
-    root.into()
 }
 
 /// A folder, a key, or both.

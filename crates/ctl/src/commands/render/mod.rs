@@ -1,5 +1,6 @@
 //! `callboard render`: renders a file from a template and keys, and keeps it up to date.
 
+mod conditions;
 mod filters;
 mod functions;
 mod keeper;
@@ -83,7 +84,7 @@ pub struct RenderArgs {
     /// How long --check and --reload may run before they are stopped and retried. 0 means no limit
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     exec_timeout: Duration,
-    /// The permissions of a new file, in octal, such as 0600. An existing file keeps its own
+    /// The permissions of the file, in octal, such as 0600. Without this, an existing file keeps its own
     #[arg(long, value_name = "MODE", value_parser = parse_mode)]
     mode: Option<u32>,
     /// Render the file once and exit
@@ -146,10 +147,9 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     if args.mode.is_some() && args.is_stream() {
         return Err(CommandError::arguments("--mode needs a regular file"));
     }
-    let recipe = TemplateRecipe { context, template };
     let (source, mut opened) = (KeySource::new(context, &args.cache)?, None);
     let open = Box::pin(async {
-        let mut instance = Instance::open(context, source, &recipe, &args.rolling).await?;
+        let mut instance = Instance::open(context, source, &template, &args.rolling).await?;
         if args.is_stream() {
             let text = Rc::clone(instance.content()?);
             instance.accept();
@@ -193,19 +193,14 @@ fn print(context: &Context, device: &Path, text: &str) -> Result<(), CommandErro
         .map_err(|error| CommandError::io(device.display(), &error))
 }
 
-struct TemplateRecipe<'a> {
-    context: &'a Context,
-    template: Template,
-}
-
-impl Recipe for TemplateRecipe<'_> {
+impl Recipe for Template {
     type Content = Rc<str>;
 
     async fn prepare(
         &self,
         reader: &mut RangeReader<'_>,
     ) -> Result<Prepared<Rc<str>>, CommandError> {
-        let Rendered { text, requests, .. } = self.template.render(self.context, reader).await?;
+        let Rendered { text, requests } = self.render(reader).await?;
         Ok(Prepared { content: text.map(Rc::from), ranges: requests })
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use callboard_client::{
     context::Context,
     error::CommandError,
-    system::atomic_file::{self, AtomicFile},
+    system::atomic_file::{self, AtomicFile, Mode},
 };
 use tokio::time::sleep;
 
@@ -34,7 +34,7 @@ const EDIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct TargetOptions<'a> {
     pub path: &'a Path,
     pub check: Option<&'a str>,
-    /// The mode of a new file.
+    /// The exact mode of the file.
     pub mode: Option<u32>,
     /// Whether an edit is noticed, and stays until the keys change.
     pub tracks_edits: bool,
@@ -74,14 +74,6 @@ pub struct NotReplaced {
 
 impl<'a> Target<'a> {
     pub fn new(context: &'a Context, options: TargetOptions<'a>, shell: &'a Shell) -> Target<'a> {
-        if let (Some(mode), Ok(metadata)) = (options.mode, fs::metadata(options.path))
-            && metadata.mode() & 0o777 & !mode != 0
-        {
-            let (name, actual) = (options.path.display(), metadata.mode() & 0o777);
-            context.note(format_args!(
-                "{name} keeps its mode {actual:04o}, because --mode applies only to a new file"
-            ));
-        }
         Target {
             context,
             options,
@@ -101,9 +93,14 @@ impl<'a> Target<'a> {
     /// Returns whether the file must be replaced with `text`, which the keys of `version` produce.
     pub fn is_outdated(&mut self, text: &str, version: KeysVersion) -> bool {
         let actual = fs::read(self.options.path).ok();
+        let has_mode = self.options.mode.is_none_or(|mode| {
+            fs::metadata(self.options.path).is_ok_and(|metadata| metadata.mode() & 0o777 == mode)
+        });
         let installed = self.installed.as_mut().filter(|installed| installed.text == text);
         match (installed, actual) {
-            (_, Some(actual)) if actual == text.as_bytes() => self.record(text, actual, version),
+            (_, Some(actual)) if actual == text.as_bytes() && has_mode => {
+                self.record(text, actual, version);
+            }
             (Some(installed), actual) if actual == installed.content => {
                 installed.version = version;
             }
@@ -128,21 +125,18 @@ impl<'a> Target<'a> {
             retry_delay: Some(WRITE_RETRY_DELAY),
         };
         let mut content = text.as_bytes().to_vec();
-        if check.is_none() && (mode.is_none() || path.exists()) {
-            // Unlike a check, this needs no writable directory.
-            let write = || atomic_file::write(path, mode.unwrap_or(DEFAULT_MODE), &content);
-            reload.after(version, write).map_err(failed)?;
-        } else {
-            let mut file =
-                AtomicFile::create(path, mode.unwrap_or(DEFAULT_MODE)).map_err(failed)?;
-            mode.map_or(Ok(()), |mode| file.set_mode_if_new(mode)).map_err(failed)?;
+        let mode = mode.map_or(Mode::IfNew(DEFAULT_MODE), Mode::Exact);
+        if let Some(check) = check {
+            let mut file = AtomicFile::with_mode(path, mode).map_err(failed)?;
             file.write_all(&content).map_err(failed)?;
             let file = file.close().map_err(failed)?;
-            if let Some(check) = check {
-                self.check(&with_path(check, file.path()), version).await?;
-                content = fs::read(file.path()).unwrap_or(content);
-            }
+            self.check(&with_path(check, file.path()), version).await?;
+            content = fs::read(file.path()).unwrap_or(content);
             reload.after(version, || file.commit()).map_err(failed)?;
+        } else {
+            // Unlike a check, this needs no writable directory.
+            let write = || atomic_file::write_with_mode(path, mode, &content);
+            reload.after(version, write).map_err(failed)?;
         }
         self.record(text, content, version);
         self.context.note(format_args!("wrote {name}"));

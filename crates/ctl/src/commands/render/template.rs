@@ -5,18 +5,15 @@
 //! from the async runtime and waits for it.
 
 use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     error::Error as _,
     fs,
     io::{self, Read as _},
-    mem,
     path::{Component, Path, PathBuf},
-    sync::{Arc, PoisonError},
+    sync::{Arc, OnceLock},
     thread,
 };
 
-use bytes::Bytes;
 use callboard_client::{
     context::Context, error::CommandError, input::encoding, rpc::api::etcdserverpb::RangeRequest,
 };
@@ -27,11 +24,12 @@ use minijinja::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
+    conditions,
     filters::{self, failed},
-    functions::{self, Fetch, Warnings},
+    functions::{self, Fetch, Purpose},
 };
 use crate::{
-    commands::services::note_unreadable_drains, documents::reader::suspect_character,
+    commands::services::explain_unreadable_drains, documents::reader::suspect_character,
     keys::source::RangeReader,
 };
 
@@ -51,10 +49,6 @@ pub struct Template {
     environment: Environment<'static>,
     variables: Arc<BTreeMap<String, String>>,
     services_prefix: String,
-    /// The folders of drains that were not readable in the last rendering.
-    unreadable_drains: RefCell<BTreeSet<Bytes>>,
-    /// The warnings of the last rendering, which are not repeated.
-    warnings: RefCell<BTreeSet<String>>,
 }
 
 /// The result of rendering a template.
@@ -63,8 +57,6 @@ pub struct Rendered {
     pub text: Result<String, CommandError>,
     /// The keys and folders that the template read.
     pub requests: Vec<RangeRequest>,
-    /// The revision of all keys; 0 if the template reads none.
-    pub revision: i64,
 }
 
 impl Template {
@@ -85,9 +77,8 @@ impl Template {
             .map_err(|error| CommandError::input(format!("{name}, {error}")))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
         let mut environment = new_environment(directory).map_err(|error| describe(&error))?;
-        environment
-            .add_template_owned(name.clone(), text.into_owned())
-            .map_err(|error| describe(&error))?;
+        let source = conditions::guard(&text, environment.syntax());
+        environment.add_template_owned(name.clone(), source).map_err(|error| describe(&error))?;
         let variables = context.environment.iter().filter_map(|(name, value)| {
             Some((name.to_str()?.to_owned(), value.to_str()?.to_owned()))
         });
@@ -96,74 +87,53 @@ impl Template {
             environment,
             variables: Arc::new(variables.collect()),
             services_prefix: services_prefix.to_owned(),
-            unreadable_drains: RefCell::default(),
-            warnings: RefCell::default(),
         })
     }
 
-    /// Returns whether the last rendering lacked the permission to read some drains.
-    pub fn has_unreadable_drains(&self) -> bool {
-        !self.unreadable_drains.borrow().is_empty()
-    }
-
     /// Renders the template with the keys of `reader`. Fails if they cannot be read.
-    pub async fn render(
-        &self,
-        context: &Context,
-        reader: &mut RangeReader<'_>,
-    ) -> Result<Rendered, CommandError> {
+    pub async fn render(&self, reader: &mut RangeReader<'_>) -> Result<Rendered, CommandError> {
         let (sender, mut fetches) = mpsc::channel(1);
         let (name, mut environment) = (self.name.clone(), self.environment.clone());
-        let warnings = Warnings::default();
+        let binary_misuse = Arc::new(OnceLock::new());
         functions::add_to(
             &mut environment,
             sender,
             Arc::clone(&self.variables),
             self.services_prefix.clone(),
-            Arc::clone(&warnings),
+            Arc::clone(&binary_misuse),
         );
         let (result, mut rendered) = oneshot::channel();
         let render = move || {
             let text = environment.get_template(&name).and_then(|template| template.render(()));
-            _ = result.send(text.map_err(|error| describe(&error)));
+            _ = result.send(match (text, binary_misuse.get()) {
+                (Ok(_), Some(misuse)) => Err(CommandError::input(format!("{name}: {misuse}"))),
+                (text, _) => text.map_err(|error| describe(&error)),
+            });
         };
         let renderer = thread::Builder::new().stack_size(STACK_BYTES).spawn(render);
         renderer.map_err(|error| CommandError::io("cannot start a thread", &error))?;
-        let noted = self.unreadable_drains.take();
         let mut requests = Vec::new();
         loop {
             tokio::select! {
-                Some(Fetch { request, is_drains, reply }) = fetches.recv() => {
-                    let keys = if is_drains {
-                        reader.read_if_permitted(&request).await?
-                    } else {
-                        Some(reader.read(&request).await?)
+                Some(Fetch { request, purpose, reply }) = fetches.recv() => {
+                    let keys = match purpose {
+                        Purpose::Content => Some(reader.read(&request).await?),
+                        Purpose::Drains => Some(reader.read(&request).await.map_err(|error| {
+                            explain_unreadable_drains(error, &self.services_prefix)
+                        })?),
+                        Purpose::Diagnosis => reader.read_if_permitted(&request).await?,
                     };
-                    if keys.is_none() {
-                        let is_new = self.unreadable_drains.borrow_mut().insert(request.key.clone());
-                        if is_new && !noted.contains(&request.key) {
-                            note_unreadable_drains(context, &request.key);
-                        }
-                    } else if !requests.contains(&request) {
+                    if keys.is_some() && !requests.contains(&request) {
                         requests.push(request);
                     }
                     _ = reply.send(keys.unwrap_or_default());
                 }
                 text = &mut rendered => {
                     let text = text.expect("the rendering thread does not panic");
-                    self.note_new_warnings(context, &warnings);
-                    return Ok(Rendered { text, requests, revision: reader.revision() });
+                    return Ok(Rendered { text, requests });
                 }
             }
         }
-    }
-
-    fn note_new_warnings(&self, context: &Context, warnings: &Warnings) {
-        let warnings = mem::take(&mut *warnings.lock().unwrap_or_else(PoisonError::into_inner));
-        for warning in warnings.difference(&self.warnings.borrow()) {
-            context.note(format_args!("warning: {}: {warning}", self.name));
-        }
-        self.warnings.replace(warnings);
     }
 }
 
@@ -176,12 +146,16 @@ fn new_environment(directory: PathBuf) -> Result<Environment<'static>, Error> {
         .lstrip_blocks(true)
         .keep_trailing_newline(true)
         .build()?;
-    environment.set_syntax(syntax);
+    environment.set_syntax(syntax.clone());
     environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
     // Errors name the undefined expression only in debug mode.
     environment.set_debug(true);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
-    environment.set_loader(move |name| load_included(&directory, name));
+    environment.set_loader(move |name| {
+        let source = load_included(&directory, name)?;
+        Ok(source.map(|source| conditions::guard(&source, &syntax)))
+    });
+    conditions::add_to(&mut environment);
     filters::add_to(&mut environment);
     Ok(environment)
 }

@@ -100,12 +100,15 @@ pub(super) fn parse_drains(prefix: &str, keys: &[KeyValue]) -> Drains {
     drains
 }
 
-/// Warns that the user may not read the drains.
-pub(super) fn note_unreadable_drains(context: &Context, folder: &[u8]) {
-    let folder = shown(folder);
-    context.note(format_args!(
-        "no permission to read {folder}; the instances that it drains are included"
-    ));
+/// Adds the remedy to an error from reading drains, if the user lacks the permission.
+pub(super) fn explain_unreadable_drains(error: CommandError, prefix: &str) -> CommandError {
+    if error.server_error != Some(ServerErrorKind::PermissionDenied) {
+        return error;
+    }
+    let folder = shown(&folder_of(prefix, DRAINS_NAME));
+    error.with_hint(format!(
+        "to tell which instances are drained, the user needs read permission on {folder}"
+    ))
 }
 
 /// Reads all keys with a prefix, and returns them with their revision.
@@ -121,7 +124,7 @@ async fn read(context: &Context, prefix: &Bytes) -> Result<(Vec<KeyValue>, i64),
     Ok((keys, revision))
 }
 
-/// Reads the drains that can apply to a service, or to any, and warns about unreadable ones.
+/// Reads the drains that can apply to a service, or to any.
 async fn read_drains(
     context: &Context,
     prefix: &str,
@@ -129,12 +132,8 @@ async fn read_drains(
 ) -> Result<Drains, CommandError> {
     let mut keys = Vec::new();
     for folder in drain_folders(prefix, name) {
-        match read(context, &folder).await {
-            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
-                note_unreadable_drains(context, &folder);
-            }
-            found => keys.extend(found?.0),
-        }
+        let found = read(context, &folder).await;
+        keys.extend(found.map_err(|error| explain_unreadable_drains(error, prefix))?.0);
     }
     Ok(parse_drains(prefix, &keys))
 }

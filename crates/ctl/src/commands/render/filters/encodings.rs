@@ -6,10 +6,10 @@ use base64::{
 };
 use minijinja::{
     Environment, Error, State, Value,
-    value::{Kwargs, Rest, ValueKind},
+    value::{Kwargs, Rest},
 };
 
-use super::arguments::{bind, failed, is_set, text_of};
+use super::arguments::{Binary, bind, failed, is_set, text_of};
 
 pub fn add_to(environment: &mut Environment<'_>) {
     environment.add_filter("b64encode", b64encode);
@@ -51,8 +51,8 @@ fn b64encode(
     named: Kwargs,
 ) -> Result<String, Error> {
     let (encoding, base64) = options(state, &rest, &named)?;
-    let bytes = match (value.as_bytes(), encoding) {
-        (Some(bytes), _) if value.kind() == ValueKind::Bytes => bytes.to_vec(),
+    let bytes = match (value.downcast_object_ref::<Binary>(), encoding) {
+        (Some(binary), _) => binary.bytes.clone(),
         (_, Encoding::Utf8) => text_of(state, value)?.into_bytes(),
         (_, Encoding::Utf16Le) => {
             text_of(state, value)?.encode_utf16().flat_map(u16::to_le_bytes).collect()
@@ -87,9 +87,21 @@ fn b64decode(
     text.ok_or_else(|| failed("b64decode: the result is binary data, not text".to_owned()))
 }
 
-/// Quotes a value as one word of a POSIX shell.
+/// Quotes a value as one word of a POSIX shell, as Python's `shlex.quote` does. A value without an
+/// apostrophe stays in one pair of quotes, which YAML, systemd and dotenv can read too.
 fn quote(state: &State, value: &Value) -> Result<String, Error> {
     let text = if value.is_none() { String::new() } else { text_of(state, value)? };
-    let word = shlex::try_quote(&text).map_err(|error| failed(format!("quote: {error}")))?;
-    Ok(word.into_owned())
+    if text.contains('\0') {
+        return Err(failed("quote: a shell cannot pass a nul byte".to_owned()));
+    }
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
+    if !text.is_empty() && text.chars().all(is_safe) {
+        return Ok(text);
+    }
+    Ok(format!("'{}'", text.replace('\'', r#"'"'"'"#)))
+}
+
+/// Returns whether YAML rejects a character, or reads it as a line break, unless it is escaped.
+pub fn is_unprintable(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }

@@ -2,31 +2,41 @@
 //! have Ansible's names and arguments.
 
 mod arguments;
+mod builtins;
 mod encodings;
 mod patterns;
 mod regex;
 mod yaml;
 
 use minijinja::{
-    Environment, Error, ErrorKind, State, Value, filters,
-    value::{Kwargs, Serde},
+    Environment, Error, ErrorKind, State, Value, escape_formatter, filters, value::Kwargs,
 };
+use minijinja_contrib::pycompat;
 
-pub use self::arguments::failed;
-use self::arguments::require_defined;
+pub use self::arguments::{Binary, check_condition, failed};
+use self::arguments::{parse_bool, require_defined};
 
 /// Adds the filters, and Python's string and dictionary methods.
 pub fn add_to(environment: &mut Environment<'_>) {
     minijinja_contrib::add_to_environment(environment);
-    environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
+    environment.set_unknown_method_callback(|state, value, method, arguments| {
+        if matches!(method, "join" | "format") {
+            arguments.iter().try_for_each(|argument| require_defined(state, argument))?;
+        }
+        pycompat::unknown_method_callback(state, value, method, arguments)
+    });
+    environment.set_formatter(|output, state, value| {
+        require_defined(state, value)?;
+        escape_formatter(output, state, value)
+    });
+    builtins::add_to(environment);
     encodings::add_to(environment);
     regex::add_to(environment);
     yaml::add_to(environment);
     environment.add_filter("bool", to_bool);
     environment.add_filter("from_json", |text: String| {
-        let value: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-            .map_err(|error| failed(format!("from_json: {error}")))?;
-        Ok::<_, Error>(Value::from(Serde(value)))
+        serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| failed(format!("from_json: {error}")))
     });
     // A value that was stored with `echo` ends with a newline, which the built-in versions reject.
     environment.add_filter(
@@ -45,18 +55,6 @@ pub fn add_to(environment: &mut Environment<'_>) {
             to_number(value, |value| filters::float(state, value, default, options))
         },
     );
-    // The built-in versions turn a misspelled name into `null` or an empty string.
-    environment.add_filter(
-        "tojson",
-        |state: &State, value: &Value, indent: Option<Value>, options: Kwargs| {
-            require_defined(state, value)?;
-            filters::tojson(value, indent, options)
-        },
-    );
-    environment.add_filter("urlencode", |state: &State, value: &Value| {
-        require_defined(state, value)?;
-        filters::urlencode(value)
-    });
 }
 
 /// Converts a value to a number, ignoring surrounding whitespace.
@@ -75,11 +73,7 @@ fn to_number(
 fn to_bool(state: &State, value: &Value) -> Result<bool, Error> {
     require_defined(state, value)?;
     let Some(text) = value.as_str() else { return Ok(value.is_true()) };
-    match text.trim().to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" | "t" | "y" => Ok(true),
-        "false" | "no" | "off" | "0" | "f" | "n" | "" => Ok(false),
-        _ => Err(failed(format!(
-            "bool: expected true, false, yes, no, on, off, 1 or 0, not {text:?}"
-        ))),
-    }
+    parse_bool(text).ok_or_else(|| {
+        failed(format!("bool: expected true, false, yes, no, on, off, 1 or 0, not {text:?}"))
+    })
 }

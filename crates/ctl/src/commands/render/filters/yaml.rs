@@ -7,13 +7,18 @@ use minijinja::{
     Environment, Error, State, Value,
     value::{Kwargs, Rest, ValueKind},
 };
-use serde::{Serialize, Serializer};
 use serde_saphyr::{
-    DuplicateKeyPolicy, FlowMap, FlowSeq, NonFiniteFloatPolicy,
+    DoubleQuoted, DuplicateKeyPolicy, FlowSeq, NonFiniteFloatPolicy,
     granit_parser::{Event, Parser, ScalarStyle},
 };
 
-use super::arguments::{bind, failed, require_defined, text_of};
+use super::{
+    arguments::{bind, failed, is_set, require_defined, text_of, with_sorted_keys},
+    encodings::is_unprintable,
+};
+
+/// YAML limits a key that has no `?` before it to 1,024 characters, including quotes.
+const KEY_BYTES_MAX: usize = 1000;
 
 /// Matches the unquoted values that are strings to Ansible, but booleans or numbers to the crate: `y`,
 /// `n`, and the likes of `12e3`, `0o17` and `089`.
@@ -24,10 +29,17 @@ static STRINGS: LazyLock<Regex> = LazyLock::new(|| {
     .expect("the expression is valid")
 });
 
+/// Matches the strings that YAML 1.1 reads as a date, a number in base 60, or a special key.
+static OTHER_TYPES: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r"^(\d{4}-\d\d?-\d\d?([Tt ].*)?|[-+]?\d[\d_]*(:[0-5]?\d)+(\.[\d_]*)?|<<|=)$")
+        .expect("the expression is valid")
+});
+
 pub fn add_to(environment: &mut Environment<'_>) {
     environment.add_filter("from_yaml", from_yaml);
     environment.add_filter("from_yaml_all", |state: &State, value: &Value| {
-        documents("from_yaml_all", &text_of(state, value)?)
+        let text = if value.is_none() { String::new() } else { text_of(state, value)? };
+        documents("from_yaml_all", &text)
     });
     environment.add_filter("to_yaml", |state: &State, value: &Value, named: Kwargs| {
         to_yaml(state, value, &[], &named, 2, Layout::Mixed)
@@ -52,15 +64,30 @@ fn from_yaml(state: &State, value: &Value) -> Result<Value, Error> {
 }
 
 fn documents(filter: &str, text: &str) -> Result<Vec<Value>, Error> {
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
-        legacy_octal_numbers: true,
-        non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
-        with_snippet: false,
-    };
     let text = quote_strings(text.trim_start_matches('\u{feff}'));
-    serde_saphyr::from_multiple_with_options(&text, options)
-        .map_err(|error| failed(format!("{filter}: {error}")))
+    // The crate leaves out documents that are null, so these are found by parsing each separately.
+    let events = Parser::new_from_str(&text).map_while(Result::ok);
+    let mut starts: Vec<usize> = events
+        .filter(|(event, _)| matches!(event, Event::DocumentStart(..)))
+        .filter_map(|(_, span)| span.start.byte_offset())
+        .collect();
+    let parse = |text: &str| {
+        let options = serde_saphyr::options! {
+            duplicate_keys: DuplicateKeyPolicy::LastWins,
+            legacy_octal_numbers: true,
+            non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
+            with_snippet: false,
+        };
+        serde_saphyr::from_multiple_with_options::<Value>(text, options)
+            .map_err(|error| failed(format!("{filter}: {error}")))
+    };
+    let all = parse(&text)?;
+    if all.len() >= starts.len() {
+        return Ok(all);
+    }
+    starts[0] = 0;
+    starts.push(text.len());
+    starts.windows(2).map(|range| Ok(parse(&text[range[0]..range[1]])?.pop().into())).collect()
 }
 
 /// Quotes the values that match `STRINGS`. Syntax errors are left to the caller.
@@ -100,54 +127,120 @@ fn to_yaml(
 ) -> Result<String, Error> {
     require_defined(state, value)?;
     // Templates pass a large `width` to keep Ansible from folding lines, which never happens here.
-    let [indent, flow_style, _width] =
-        bind(state, ["indent", "default_flow_style", "width"], rest, named)?;
+    // Characters beyond ASCII are always written as they are, which is Ansible's default.
+    let names = [
+        "indent",
+        "default_flow_style",
+        "sort_keys",
+        "explicit_start",
+        "explicit_end",
+        "width",
+        "allow_unicode",
+    ];
+    let [indent, flow_style, sort_keys, explicit_start, explicit_end, _, _] =
+        bind(state, names, rest, named)?;
+    let is_sorted = sort_keys.is_none_or(|sort_keys| sort_keys.is_true());
+    let value = if is_sorted { with_sorted_keys(value) } else { value.clone() };
     let layout = match flow_style {
         None => default_layout,
         Some(style) if style.is_none() => Layout::Mixed,
         Some(style) if style.is_true() => Layout::Flow,
         Some(_) => Layout::Block,
     };
-    // A string on one line stays valid wherever the template puts it.
-    let options = serde_saphyr::ser_options! {
-        indent_step: indent.map_or(Ok(default_indent), usize::try_from)?,
-        prefer_block_scalars: false,
-    };
-    serde_saphyr::to_string_with_options(&Node { value: value.clone(), layout }, options)
-        .map_err(|error| failed(format!("cannot write YAML: {error}")))
+    let indent = indent.map_or(Ok(default_indent), usize::try_from)?;
+    let document = Emitter { layout, indent: if (2..10).contains(&indent) { indent } else { 2 } }
+        .node(&value, 0)?;
+    let start = if is_set(explicit_start) { "---\n" } else { "" };
+    let end = if is_set(explicit_end) { "...\n" } else { "" };
+    Ok(format!("{start}{document}\n{end}"))
 }
 
-/// A value that is serialized in a layout.
-struct Node {
-    value: Value,
+/// Lays out lists and maps as Ansible does. The crate writes only the scalars, because it cannot be
+/// made to quote a key.
+struct Emitter {
     layout: Layout,
+    indent: usize,
 }
 
-impl Serialize for Node {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Node { value, layout } = self;
-        let (true, Ok(items)) = (is_collection(value), value.try_iter()) else {
-            return value.serialize(serializer);
-        };
-        let is_map = value.kind() == ValueKind::Map;
-        let items: Vec<Value> = items.collect();
-        let children = items.iter().map(|item| Node {
-            value: if is_map { value.get_item(item).unwrap_or_default() } else { item.clone() },
-            layout: *layout,
-        });
-        let children: Vec<Node> = children.collect();
-        let is_flow = match layout {
-            Layout::Block => false,
-            Layout::Flow => true,
-            Layout::Mixed => !children.iter().any(|child| is_collection(&child.value)),
-        };
-        match (is_map, is_flow) {
-            (true, true) => FlowMap(value).serialize(serializer),
-            (true, false) => serializer.collect_map(items.iter().zip(&children)),
-            (false, true) => FlowSeq(&items).serialize(serializer),
-            (false, false) => serializer.collect_seq(&children),
+impl Emitter {
+    /// Writes a value whose first line begins at `column`.
+    fn node(&self, value: &Value, column: usize) -> Result<String, Error> {
+        if !is_collection(value) {
+            return scalar(value, false);
         }
+        if !self.is_block(value)? {
+            return flow(value);
+        }
+        let line_break = |column| format!("\n{}", " ".repeat(column));
+        let inner = column + self.indent;
+        let mut lines = Vec::new();
+        for (key, item) in entries(value)? {
+            lines.push(match (key, self.is_block(&item)?) {
+                (None, false) => format!("- {}", self.node(&item, inner)?),
+                (None, true) => format!("{:1$}{2}", "-", self.indent, self.node(&item, inner)?),
+                (Some(key), false) => format!("{}: {}", self.node(&key, 0)?, self.node(&item, 0)?),
+                (Some(key), true) => {
+                    let column = if item.kind() == ValueKind::Map { inner } else { column };
+                    let item = self.node(&item, column)?;
+                    format!("{}:{}{item}", self.node(&key, 0)?, line_break(column))
+                }
+            });
+        }
+        Ok(lines.join(&line_break(column)))
     }
+
+    /// Returns whether a value is written with a line for each item.
+    fn is_block(&self, value: &Value) -> Result<bool, Error> {
+        let entries = if is_collection(value) { entries(value)? } else { Vec::new() };
+        Ok(match self.layout {
+            Layout::Block => !entries.is_empty(),
+            Layout::Flow => false,
+            Layout::Mixed => entries.iter().any(|(_, item)| is_collection(item)),
+        })
+    }
+}
+
+/// Returns the items of a list, or the keys and values of a map.
+fn entries(collection: &Value) -> Result<Vec<(Option<Value>, Value)>, Error> {
+    let entries = collection.try_iter()?.map(|item| match collection.kind() {
+        ValueKind::Map if is_collection(&item) || item.to_string().len() > KEY_BYTES_MAX => {
+            Err(failed("cannot write YAML: a key is too long, or is a list or a map".to_owned()))
+        }
+        ValueKind::Map => Ok((Some(item.clone()), collection.get_item(&item)?)),
+        _ => Ok((None, item)),
+    });
+    entries.collect()
+}
+
+/// Writes a value for use in brackets or braces.
+fn flow(value: &Value) -> Result<String, Error> {
+    if !is_collection(value) {
+        return scalar(value, true);
+    }
+    let items = entries(value)?.into_iter().map(|(key, item)| match key {
+        Some(key) => Ok(format!("{}: {}", flow(&key)?, flow(&item)?)),
+        None => flow(&item),
+    });
+    let items = items.collect::<Result<Vec<_>, Error>>()?.join(", ");
+    Ok(if value.kind() == ValueKind::Map { format!("{{{items}}}") } else { format!("[{items}]") })
+}
+
+/// Writes a scalar on one line, which stays valid wherever the template puts it.
+fn scalar(value: &Value, is_in_flow: bool) -> Result<String, Error> {
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    let written = match value.as_str() {
+        Some(text) if needs_quotes(text) => serde_saphyr::to_string(&DoubleQuoted(text)),
+        _ if is_in_flow => serde_saphyr::to_string_with_options(&FlowSeq([value]), options)
+            .map(|list| list[1..list.trim_end().len() - 1].to_owned()),
+        _ => serde_saphyr::to_string_with_options(value, options),
+    };
+    let written = written.map_err(|error| failed(format!("cannot write YAML: {error}")))?;
+    Ok(written.trim_end_matches('\n').to_owned())
+}
+
+/// Returns whether a parser of YAML 1.1 may misread a string that the crate would leave unquoted.
+fn needs_quotes(text: &str) -> bool {
+    text.contains(|c| c == '?' || is_unprintable(c)) || OTHER_TYPES.is_match(text).unwrap_or(true)
 }
 
 fn is_collection(value: &Value) -> bool {
