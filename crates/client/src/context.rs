@@ -86,15 +86,6 @@ impl Context {
         Ok(self.client.get_or_init(|| client))
     }
 
-    /// Replaces the configured or discovered endpoints. The credentials are kept.
-    pub fn set_endpoints(&mut self, endpoints: Vec<String>) {
-        if let Some(client) = self.client.get_mut() {
-            *client = client.with_endpoints(endpoints.clone());
-        }
-        self.global.endpoints = endpoints;
-        self.global.discovery_srv = None;
-    }
-
     /// Whether the command has a user, but has not reached any server to log in.
     pub fn is_login_pending(&self) -> bool {
         self.client.get().is_some_and(Client::is_login_pending)

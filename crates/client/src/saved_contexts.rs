@@ -238,6 +238,38 @@ impl SavedContext {
         Ok(has_own_endpoints && global.user == self.user && !given.contains("password"))
     }
 
+    /// Disregards the variables that would direct a command away from this context's cluster. If
+    /// they name endpoints, their CA and credentials are meant for those, and must not be sent here.
+    fn override_variables(&self, global: &mut GlobalArgs) {
+        if self.endpoints.is_empty() && self.discovery_srv.is_none() {
+            return;
+        }
+        let given = &mut global.given;
+        let has_endpoints = given.forget_variable("endpoints");
+        let has_domain = given.forget_variable("discovery-srv");
+        if has_domain {
+            global.discovery_srv = None;
+        }
+        if given.forget_variable("discovery-srv-name") {
+            global.discovery_srv_name = None;
+        }
+        let names_cluster = has_endpoints || has_domain;
+        if names_cluster || self.cacert.is_some() {
+            given.forget_variable("cacert");
+            given.forget_variable("insecure-skip-tls-verify");
+        }
+        if !names_cluster {
+            return;
+        }
+        for (option, path) in [("cert", &mut global.cert), ("key", &mut global.key)] {
+            path.take_if(|_| given.forget_variable(option));
+        }
+        for (option, text) in [("user", &mut global.user), ("password", &mut global.password)] {
+            text.take_if(|_| given.forget_variable(option));
+        }
+        global.insecure_transport |= given.forget_variable("insecure-transport");
+    }
+
     /// Returns the variable that directs the command to other endpoints than this context's.
     fn overriding_variable(
         &self,
@@ -272,6 +304,9 @@ pub fn complete(global: &mut GlobalArgs, environment: &Environment) -> Result<()
         return Ok(());
     };
     let context = saved.get(&name)?;
+    if global.given.is_flag("context") {
+        context.override_variables(global);
+    }
     let may_use_password = context.complete(global)?;
     if io::stderr().is_terminal()
         && let Some(variable) = context.overriding_variable(global, environment)

@@ -249,6 +249,11 @@ impl GivenOptions {
         self.is_flag(option) || self.variables.iter().any(|given| given == option)
     }
 
+    /// Disregards the variable for `option`. Returns whether its value was in effect.
+    pub fn forget_variable(&mut self, option: &str) -> bool {
+        self.variables.extract_if(.., |given| given == option).count() > 0
+    }
+
     /// Whether `option` is on the command line.
     pub fn is_flag(&self, option: &str) -> bool {
         self.flags.iter().any(|given| given == option)

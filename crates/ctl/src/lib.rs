@@ -9,7 +9,6 @@
 pub mod backup;
 mod cluster;
 pub mod commands;
-mod context_check;
 pub mod deployment;
 mod documents;
 mod flag_errors;
@@ -84,14 +83,14 @@ fn run_with(
     }
     let parsed = if program == Program::Etcdutl {
         parse::<UtilityLine>(program, args, &environment)
-            .map(|(line, invocation)| (line.global, invocation, AnyCommand::Etcdutl(line.command)))
+            .map(|(line, given)| (line.global, given, AnyCommand::Etcdutl(line.command)))
     } else {
         parse::<CommandLine>(program, args, &environment)
-            .map(|(line, invocation)| (line.global, invocation, AnyCommand::Client(line.command)))
+            .map(|(line, given)| (line.global, given, AnyCommand::Client(line.command)))
     };
     match parsed {
-        Ok((global, invocation, command)) => {
-            execute(program, command, global, invocation, environment, local_data)
+        Ok((global, given, command)) => {
+            execute(program, command, global, given, environment, local_data)
         }
         Err(error) if program == Program::Callboard => print_usage(&error),
         Err(error) => print_usage_as_etcdctl(&error),
@@ -103,15 +102,11 @@ fn execute(
     program: Program,
     command: AnyCommand,
     mut global: GlobalArgs,
-    invocation: Invocation,
+    given: GivenOptions,
     environment: HashMap<OsString, OsString>,
     local_data: &'static dyn LocalData,
 ) -> u8 {
-    let changes_data = match &command {
-        AnyCommand::RestorePrefix(_, options) => !options.dry_run,
-        _ => invocation.changes_data,
-    };
-    global.given = invocation.given;
+    global.given = given;
     global.is_etcdctl = program != Program::Callboard;
     if let AnyCommand::Client(command) = &command {
         global.observer_agent = command.observer_agent();
@@ -131,9 +126,6 @@ fn execute(
         runtime.map_err(|error| CommandError::io("cannot start", &error)).and_then(|runtime| {
             context.output.check_destination()?;
             runtime.block_on(async {
-                if uses_contexts && changes_data {
-                    Box::pin(context_check::require_named_cluster(&mut context)).await?;
-                }
                 if uses_contexts && let AnyCommand::Client(command) = &command {
                     Box::pin(local_member::complete(command, &mut context.global, local_data))
                         .await?;
@@ -169,13 +161,6 @@ fn execute(
             error.exit_code()
         }
     }
-}
-
-/// What a command line says apart from the values of its arguments.
-#[derive(Debug)]
-struct Invocation {
-    given: GivenOptions,
-    changes_data: bool,
 }
 
 /// A command of any of the supported tools.
@@ -217,7 +202,7 @@ fn parse<L: Parser>(
     program: Program,
     args: Vec<OsString>,
     environment: &HashMap<OsString, OsString>,
-) -> Result<(L, Invocation), clap::Error> {
+) -> Result<(L, GivenOptions), clap::Error> {
     let name = match program {
         Program::Callboard => "callboard",
         Program::Etcdctl => "etcdctl",
@@ -240,8 +225,7 @@ fn parse<L: Parser>(
         help.filter(|help| help.kind() == ErrorKind::DisplayHelp).unwrap_or(error)
     })?;
     let given = GivenOptions::new(&command, &matches, |option| variable(option).is_some());
-    let invocation = Invocation { given, changes_data: context_check::changes_data(&matches) };
-    Ok((L::from_arg_matches_mut(&mut matches)?, invocation))
+    Ok((L::from_arg_matches_mut(&mut matches)?, given))
 }
 
 /// Prints help or an error, and returns the exit status.

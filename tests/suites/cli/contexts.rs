@@ -4,15 +4,14 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use test_support::{
     certs::{CertificateSpec, TestCa, VALID},
-    gate,
     process::free_addr,
     server::Server,
 };
 
-use crate::harness::{command, command_as_etcdctl, output_of, run};
+use crate::harness::{command, command_as_etcdctl, output_of, run, succeed};
 
 #[test]
-fn flags_override_variables_which_override_contexts() {
+fn flags_override_variables_which_override_the_current_context() {
     let server = Server::start(&[]);
     let endpoint = server.endpoint();
     let callboard = |args: &[&str], variables: &[(&str, &str)]| {
@@ -93,115 +92,67 @@ fn passwords_are_saved_only_on_demand() {
 }
 
 #[test]
-fn a_variable_cannot_direct_a_change_out_of_the_named_cluster() {
-    // The same configuration gives the first two the same cluster ID.
-    let [production, twin, staging] = [1, 1, 2].map(|port| {
-        let url = format!("http://127.0.0.1:{port}");
-        Server::start(&[
-            &format!("--initial-advertise-peer-urls={url}"),
-            &format!("--initial-cluster=n1={url}"),
-        ])
+fn the_context_flag_overrides_the_cluster_of_the_variables() {
+    let [production, staging] = ["production", "staging"].map(|name| {
+        let server = Server::start(&["--bcrypt-cost=4"]);
+        for line in [&format!("put /db {name}"), "user add root:root", "auth enable"] {
+            succeed(&server, line);
+        }
+        server
     });
-    // `ETCDCTL_ENDPOINTS` names `production`.
-    let run = |line: &str| run(&production, &line.split(' ').collect::<Vec<_>>());
-    for (name, endpoint, is_accepted) in [
-        ("same", production.endpoint(), true),
-        ("alias", gate::start(production.client_addr().to_string(), |_| false), true),
-        ("twin", twin.endpoint(), false),
-        ("staging", staging.endpoint(), false),
-        ("invalid", "bad:x".to_owned(), false),
+    let endpoints = format!("--endpoints={}", staging.endpoint());
+    succeed(&production, &format!("context save anonymous {endpoints}"));
+    succeed(
+        &production,
+        &format!("context save admin {endpoints} --user=root:root --save-password"),
+    );
+    let cluster = production.endpoint();
+    let (cluster, user) = (("ETCDCTL_ENDPOINTS", &*cluster), ("ETCDCTL_USER", "root:root"));
+    for (context, variables, expected) in [
+        ("admin", &[cluster][..], "staging\n"),
+        (
+            "admin",
+            &[cluster, ("CALLBOARD_PASSWORD", "other"), ("ETCDCTL_CERT", "/no")],
+            "staging\n",
+        ),
+        ("admin", &[("ETCDCTL_DISCOVERY_SRV", "invalid"), ("ETCDCTL_CACERT", "/no")], "staging\n"),
+        ("anonymous", &[user], "staging\n"),
+        // These credentials are meant for the other cluster.
+        ("anonymous", &[cluster, user], ""),
     ] {
-        assert_eq!(run(&format!("context save {name} --endpoints={endpoint}")).status, 0);
-        let output = run(&format!("--context={name} put /{name} 1"));
-        assert_eq!(output.stderr.contains("unset ETCDCTL_ENDPOINTS"), !is_accepted, "{output:?}");
+        let mut get =
+            command(&production, &["--context", context, "get", "/db", "--print-value-only"]);
+        let output = output_of(get.env_remove(cluster.0).envs(variables.iter().copied()), b"");
+        assert_eq!(output.stdout, expected, "{context} {variables:?}: {output:?}");
     }
-    for (line, status) in [
-        ("del --prefix /", 128),
-        ("lease grant 60", 128),
-        ("services drain web a --force", 128),
-        ("revert /same", 128),
-        ("revert /same --dry-run", 0),
-        ("lease list", 0),
-        ("services", 0),
-        (&format!("put /flag 1 --endpoints={}", production.endpoint()), 0),
-    ] {
-        assert_eq!(run(&format!("{line} --context=staging")).status, status, "{line}");
-    }
-    assert_eq!(run("ls /").stdout, "alias\nflag\nsame\n");
-    assert_eq!(run("lease list").stdout, "found 0 leases\n");
 }
 
 #[test]
-fn a_full_cluster_accepts_deletions_at_another_address() {
-    let url = "http://127.0.0.1:1";
-    let [server, twin] = [(); 2].map(|()| {
-        Server::start(&[
-            &format!("--initial-advertise-peer-urls={url}"),
-            &format!("--initial-cluster=n1={url}"),
-            "--quota-backend-bytes=10000",
-        ])
-    });
-    let fill = |server| {
-        assert_ne!(run(server, &["put", "large", &"x".repeat(20_000)]).status, 0);
-        assert!(run(server, &["alarm", "list"]).stdout.contains("NOSPACE"));
-    };
-    let delete_in = |endpoint: &str| {
-        assert_eq!(run(&server, &["context", "save", "c", "--endpoints", endpoint]).status, 0);
-        run(&server, &["--context=c", "del", "key"])
-    };
-    fill(&twin);
-    assert_eq!(delete_in(&twin.endpoint()).status, 128, "only the twin is full");
-    assert_eq!(run(&server, &["put", "key", "value"]).status, 0);
-    fill(&server);
-    assert_eq!(delete_in(&twin.endpoint()).status, 128, "the revisions differ");
-    assert_eq!(delete_in(&gate::start(server.client_addr().to_string(), |_| false)).stdout, "1\n");
-}
-
-#[test]
-fn a_certificate_identifies_the_cluster_of_an_unreachable_context() {
+fn the_context_flag_overrides_the_ca_of_the_variables() {
     let files = tempfile::tempdir().unwrap();
     let path = |name: &str| files.path().join(name).display().to_string();
     let ca = TestCa::new("ca");
     ca.write_ca_pair(files.path(), "ca");
-    ca.sign(
-        files.path(),
-        "member",
-        CertificateSpec { hosts: &["127.0.0.1", "127.0.0.2"], ..VALID },
-    );
+    ca.sign(files.path(), "member", CertificateSpec { hosts: &["127.0.0.1"], ..VALID });
+    TestCa::new("other").write_ca_pair(files.path(), "other");
     let server = Server::start(&[]);
     let plain = format!("http://{}", server.endpoint());
-    let tunnel = format!("https://{}", free_addr());
+    let secure = format!("https://{}", free_addr());
     let mut server = server.with([
-        &format!("--listen-client-urls={plain},{tunnel}"),
+        &format!("--listen-client-urls={plain},{secure}"),
         &format!("--cert-file={}", path("member.crt")),
         &format!("--key-file={}", path("member.key")),
     ]);
     server.restart();
-    let cacert = format!("--cacert={}", path("ca.crt"));
-    let other = Server::start(&[]);
-    for (saved_host, endpoint, flag, status) in [
-        ("127.0.0.2", &tunnel, None, 0),
-        // Only the endpoints with such a certificate are used.
-        ("127.0.0.2", &format!("https://{},{tunnel}", free_addr()), None, 0),
-        ("127.0.0.2", &format!("http://{},{tunnel}", other.endpoint()), None, 0),
-        ("127.0.0.2", &plain, None, 128),
-        // Another cluster with the same CA.
-        ("127.0.0.3", &tunnel, None, 128),
-        ("127.0.0.3", &tunnel, Some("--insecure-skip-tls-verify"), 128),
-        ("127.0.0.1", &tunnel, None, 128),
+    for (saved, variable, is_trusted) in [
+        ("ca.crt", ("ETCDCTL_CACERT", &*path("other.crt")), true),
+        ("other.crt", ("ETCDCTL_CACERT", &path("ca.crt")), false),
+        ("other.crt", ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true"), false),
     ] {
-        let saved = format!("--endpoints=https://{saved_host}:1");
-        assert_eq!(run(&server, &["context", "save", "c", &saved, &cacert]).status, 0);
-        let mut put = command(&server, &["--context=c", "put", "key", "value"]);
-        let output = output_of(put.env("ETCDCTL_ENDPOINTS", endpoint).args(flag), b"");
-        assert_eq!(output.status, status, "{saved_host} {endpoint}: {output:?}");
-        assert_eq!(
-            output.stderr.contains("no verified TLS certificate"),
-            status != 0,
-            "{output:?}"
-        );
-        let written = if status == 0 { "1\n" } else { "0\n" };
-        assert_eq!(run(&server, &["del", "key"]).stdout, written, "{endpoint}");
-        assert_eq!(run(&other, &["del", "key"]).stdout, "0\n", "{endpoint}");
+        let save = ["context", "save", "c", "--endpoints", &secure, "--cacert", &path(saved)];
+        assert_eq!(run(&server, &save).status, 0);
+        let mut get = command(&server, &["--context=c", "get", "key"]);
+        let output = output_of(get.env_remove("ETCDCTL_ENDPOINTS").envs([variable]), b"");
+        assert_eq!(output.status == 0, is_trusted, "{saved} {variable:?}: {output:?}");
     }
 }
