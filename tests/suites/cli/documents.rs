@@ -236,3 +236,19 @@ callboard: out/x.yaml: cannot overwrite the file, or keep its owner and group
 ";
     check_session(&Server::start(&[]), session);
 }
+
+#[test]
+fn a_second_file_is_not_taken_for_the_folder() {
+    let server = Server::start(&[]);
+    for name in ["base.yaml", "prod.yaml", "notes"] {
+        fs::write(server.dir().join(name), "/app/workers: 8").unwrap();
+    }
+    for second in ["prod.yaml", "notes", "misspelled.yaml"] {
+        for args in [["apply", "base.yaml", second], ["import", second, "base.yaml"]] {
+            let output = run(&server, &args);
+            assert!(output.status == 128 && output.stderr.contains("names a file"), "{output:?}");
+        }
+    }
+    assert_eq!(run(&server, &["get", "", "--prefix"]).stdout, "");
+    assert_eq!(run(&server, &["apply", "base.yaml", "prod.yaml/"]).status, 0);
+}

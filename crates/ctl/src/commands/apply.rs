@@ -294,7 +294,7 @@ fn covering_parameter<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> Stri
 fn load<'a>(context: &'a Context, args: &'a ApplyArgs) -> Result<Wanted<'a>, CommandError> {
     let (path, folder) = match &args.folder {
         Some(folder) => {
-            let (path, folder) = source::order_arguments(&args.file, folder);
+            let (path, folder) = source::order_arguments(&args.file, folder)?;
             (path, Some(folder_prefix(&to_bytes(folder))))
         }
         None => (Path::new(&args.file), None),

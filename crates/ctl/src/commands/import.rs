@@ -38,7 +38,7 @@ pub struct ImportArgs {
 }
 
 pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError> {
-    let (path, folder) = source::order_arguments(&args.source, &args.folder);
+    let (path, folder) = source::order_arguments(&args.source, &args.folder)?;
     let folder = folder_prefix(&to_bytes(folder));
     let entries = source::load(context, path, &args.options, &folder)?.in_folder(&folder)?;
     if entries.is_empty() {

@@ -4,6 +4,7 @@ use std::{
     ffi::{OsStr, OsString},
     fs,
     io::{self, Read as _},
+    mem,
     num::NonZeroUsize,
     path::Path,
 };
@@ -28,13 +29,27 @@ pub struct SourceOptions {
     documents: Vec<NonZeroUsize>,
 }
 
-/// Returns the source and the folder, swapped if they were clearly given in the opposite order.
-pub fn order_arguments<'a>(source: &'a OsString, folder: &'a OsString) -> (&'a Path, &'a OsString) {
+/// Returns the source and the folder, swapped if they were clearly given in the opposite order. Fails
+/// if both are documents, as after a wildcard in a shell.
+pub fn order_arguments<'a>(
+    mut source: &'a OsString,
+    mut folder: &'a OsString,
+) -> Result<(&'a Path, &'a OsString), CommandError> {
     if is_swapped(Path::new(source), Path::new(folder)) {
-        (Path::new(folder), source)
-    } else {
-        (Path::new(source), folder)
+        mem::swap(&mut source, &mut folder);
     }
+    let path = Path::new(folder);
+    let is_file_name = path.is_relative()
+        && !folder.as_encoded_bytes().ends_with(b"/")
+        && DocumentFormat::from_file_name(path).is_some();
+    if path.is_file() || is_file_name {
+        let name = path.display();
+        return Err(CommandError::arguments(format!("expected a folder, but {name} names a file"))
+            .with_hint(format!(
+                "give one file at a time; for a folder of that name, write {name}/"
+            )));
+    }
+    Ok((Path::new(source), folder))
 }
 
 /// A folder such as `/` or `/app/` often exists as a local directory too, so the existence of a
