@@ -85,7 +85,7 @@ pub fn command_as_etcdctl(server: &Server, args: &[&str]) -> Command {
 
 /// Runs the shell commands of a session and compares their output. In `text`, each command follows
 /// `$ `, continues on lines that begin with `> `, and is followed by its output. Numbers with 16 or
-/// more digits vary between runs and are replaced with `ID`.
+/// more digits vary between runs and are replaced with `ID`. So are the times of `history`, with `TIME`.
 ///
 /// To record a session from another `etcdctl`, set `GOLDEN_ETCDCTL` to its path: the test prints
 /// its output.
@@ -127,6 +127,9 @@ pub fn write_script(server: &Server, name: &str, text: &str) {
 }
 
 fn without_ids(line: &str) -> String {
+    let is_time = |word: &&str| word.len() == 27 && word.ends_with('Z') && word.contains('T');
+    let time = line.split_whitespace().find(is_time);
+    let line = time.map_or(line.to_owned(), |time| line.replace(time, "TIME"));
     let mut text = String::new();
     for part in line.split_inclusive(|c: char| !c.is_ascii_digit()) {
         let digits = part.trim_end_matches(|c: char| !c.is_ascii_digit());

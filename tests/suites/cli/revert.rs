@@ -147,7 +147,13 @@ fn the_user_of_a_single_key_can_restore_it() {
         let as_ann = |line: &str| succeed(&server, &format!("--user=ann:ann {line}")).stdout;
         for revert in ["revert /app/mode", "revert /app/mode --to=2"] {
             as_ann("del /app/mode");
-            assert!(as_ann("history /app/mode").contains("deleted"));
+            let user = if tracking == "track /app/" { "ann" } else { "" };
+            let listed = as_ann("history /app/mode -n1");
+            let fields: Vec<_> = listed.trim_end_matches('\n').split('\t').collect();
+            assert_eq!([&fields[1..4], &fields[5..]].concat(), ["deleted", "/app/mode", "", user]);
+            let patch = as_ann("history /app/mode -n1 --patch");
+            let heading = format!("revision {}  {}  {user}", fields[0], fields[4]);
+            assert_eq!(patch.lines().next(), Some(heading.trim_end()));
             assert!(as_ann("diff /app/mode").contains("-fast"));
             as_ann(revert);
             assert_eq!(as_ann("get /app/mode --print-value-only"), "fast\n");

@@ -11,6 +11,7 @@ use callboard_client::{
         callboardpb::KeyChange,
         mvccpb::{Event, event::EventType},
     },
+    settings::Format,
 };
 use jiff::{Timestamp, tz::TimeZone};
 use ratatui::crossterm::terminal;
@@ -32,7 +33,8 @@ Examples:
   callboard revert /app/db/host --to 1234
 
 The history is available back to the last compaction. `callboard track` keeps it longer, and records
-the users.")]
+the users. Into a pipe, each line has these fields, separated by tabs: revision, kind, key, value, time
+and user.")]
 pub struct HistoryArgs {
     /// The key or folder
     name: OsString,
@@ -57,7 +59,7 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
         // Either the key never existed or its history has been compacted.
         HistoryTarget::require(context, &target.name, &[0]).await?;
     }
-    if context.output.is_human_readable && !log.has_details {
+    if context.output.format != Format::Json && !log.has_details {
         revision_times::add_times(context, &mut log.changes).await;
     }
     if args.patch {
@@ -94,6 +96,11 @@ fn local_time(change: &KeyChange, digits: usize) -> String {
     format!("{seconds}{}", &fraction[..=digits])
 }
 
+/// Returns the time of a change in UTC and without spaces, for scripts. It is empty if it is unknown.
+fn universal_time(change: &KeyChange) -> String {
+    time_of(change).map(|time| format!("{time:.6}")).unwrap_or_default()
+}
+
 async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), CommandError> {
     let digits = fraction_digits(&log.changes);
     for change in &log.changes {
@@ -101,13 +108,12 @@ async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), Command
         let revision = revision_of(change);
         let bold = if context.output.has_colors { ("\x1b[33m", "\x1b[0m") } else { ("", "") };
         _ = write!(text, "{}revision {revision}{}", bold.0, bold.1);
-        if context.output.is_human_readable {
-            let user = text.compact(change.user.as_bytes());
-            for detail in
-                [local_time(change, digits), user].iter().filter(|detail| !detail.is_empty())
-            {
-                _ = write!(text, "  {detail}");
-            }
+        let is_human_readable = context.output.is_human_readable;
+        let time =
+            if is_human_readable { local_time(change, digits) } else { universal_time(change) };
+        let user = text.compact(change.user.as_bytes());
+        for detail in [time, user].iter().filter(|detail| !detail.is_empty()) {
+            _ = write!(text, "  {detail}");
         }
         text.line("");
         let key_value = change.kv.clone().unwrap_or_default();
@@ -162,10 +168,9 @@ impl Report for ChangeList {
             let key_value = change.kv.clone().unwrap_or_default();
             _ = write!(text, "{}\t{}\t", revision_of(change), kind(change));
             text.data(&key_value.key);
-            if !change.deleted {
-                let value = text.compact(&key_value.value);
-                _ = write!(text, "\t{value}");
-            }
+            let value = if change.deleted { String::new() } else { text.compact(&key_value.value) };
+            let user = text.compact(change.user.as_bytes());
+            _ = write!(text, "\t{value}\t{}\t{user}", universal_time(change));
             text.data_line(b"");
         }
     }
