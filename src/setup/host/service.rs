@@ -162,7 +162,9 @@ impl Service {
     pub fn inputs(&self, extra: &[OsString]) -> Result<(Flags, Variables), CommandError> {
         let mut variables = BTreeMap::new();
         for word in words(self.value("Environment"))? {
-            variables.extend(assignments(&word.to_string_lossy()));
+            if let Some((name, value)) = word.to_string_lossy().split_once('=') {
+                variables.insert(name.to_owned(), value.to_owned());
+            }
         }
         for path in self.environment_files() {
             let text = files::read_if_exists(path)?.unwrap_or_default();
