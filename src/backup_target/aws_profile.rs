@@ -39,9 +39,10 @@ pub(super) struct FileCredentials {
 }
 
 impl FileCredentials {
-    /// Returns `None` if the environment provides credentials, or if the file has none.
+    /// Returns `None` if the environment provides credentials, or if the profile does not use keys
+    /// from the file.
     pub(super) fn find() -> Option<FileCredentials> {
-        if variable("AWS_ACCESS_KEY_ID").is_some() {
+        if variable("AWS_ACCESS_KEY_ID").is_some() || unsupported_setting().is_some() {
             return None;
         }
         Some(FileCredentials { last: Mutex::new(Arc::new(read_credentials()?)) })
@@ -70,35 +71,10 @@ fn read_credentials() -> Option<AwsCredential> {
     })
 }
 
-/// Returns a warning if requests may use another identity than the profile describes. This is not an
-/// error, because a backup that works with the machine's role must not stop.
-pub(super) fn identity_warning() -> Option<String> {
-    if variable("AWS_ACCESS_KEY_ID").is_some() {
-        return None;
-    }
-    if let Some(name) = UNSUPPORTED.into_iter().find(|name| setting(name).is_some()) {
-        return Some(format!(
-            "{name} in the AWS profile is not supported; using other credentials"
-        ));
-    }
-    (variable("AWS_PROFILE").is_some() && read_credentials().is_none()).then(|| {
-        "AWS_PROFILE has no keys in the credentials file; using the machine's role".to_owned()
-    })
-}
-
-/// Adds to the error of a request why it could not use the profile in `AWS_PROFILE`, if so.
-pub(super) fn explain(error: io::Error) -> io::Error {
-    if variable("AWS_ACCESS_KEY_ID").is_none()
-        && let Some(profile) = variable("AWS_PROFILE")
-        && read_credentials().is_none()
-        && let Err(cause) = check_profile_without_keys(&profile)
-    {
-        return io::Error::other(format!(
-            "{error}; cannot use the AWS profile {profile:?}: {cause}; put its keys in the \
-             credentials file"
-        ));
-    }
-    error
+/// Returns the setting by which the profile asks for an identity that cannot be obtained.
+fn unsupported_setting() -> Option<&'static str> {
+    let profiles = [config_profile(), credentials_profile()].map(Result::unwrap_or_default);
+    UNSUPPORTED.into_iter().find(|name| profiles.iter().any(|profile| profile.contains_key(*name)))
 }
 
 /// Checks that a request may be sent although the credentials file has no keys. Unless variables
@@ -113,6 +89,13 @@ pub(super) fn check_fallback() -> io::Result<()> {
     {
         return Ok(());
     }
+    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    check_profile_without_keys(&profile).map_err(|cause| {
+        io::Error::other(format!(
+            "cannot use the AWS profile {profile:?}: {cause}; put its keys in the credentials file, \
+             or remove the profile and AWS_PROFILE to use the machine's role"
+        ))
+    })?;
     if is_one_of("AWS_EC2_METADATA_DISABLED", &["true"])
         && !OTHER_SOURCES.iter().any(|names| names.iter().all(is_set))
     {
@@ -127,10 +110,16 @@ pub(super) fn check_fallback() -> io::Result<()> {
 /// Checks that a profile exists and describes no identity. Like other AWS clients, this accepts one
 /// that only has settings such as the region.
 fn check_profile_without_keys(profile: &str) -> io::Result<()> {
-    let mut values = config_profile()?;
-    values.extend(credentials_profile()?);
+    let is_selected = ["AWS_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"]
+        .into_iter()
+        .any(|name| variable(name).is_some());
+    let mut values = Profile::new();
+    for file in [config_profile(), credentials_profile()] {
+        // A service often has no access to a home directory, and then no profile was meant.
+        values.extend(if is_selected { file? } else { file.unwrap_or_default() });
+    }
     let has = |name: &&str| values.contains_key(*name);
-    if let Some(name) = UNSUPPORTED.into_iter().find(has) {
+    if let Some(name) = unsupported_setting() {
         Err(io::Error::other(format!("{name} is not supported")))
     } else if ["aws_access_key_id", "aws_secret_access_key"].iter().any(has) {
         Err(io::Error::other("its keys are incomplete or in the config file"))

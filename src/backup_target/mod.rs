@@ -54,11 +54,6 @@ impl Destination {
         }
     }
 
-    /// Returns a warning if a bucket would be accessed with other credentials than those configured.
-    pub fn identity_warning(&self) -> Option<String> {
-        matches!(self, Destination::Bucket(_)).then(aws_profile::identity_warning)?
-    }
-
     /// Opens the destination for reading, with concurrent downloads.
     pub fn open_reader(&self) -> io::Result<Box<dyn BackupTarget>> {
         let destination = self.clone();

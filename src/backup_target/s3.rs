@@ -56,9 +56,6 @@ impl Bucket {
         }
         check_printable("the bucket name", name)?;
         let credentials = FileCredentials::find();
-        if let Some(warning) = aws_profile::identity_warning() {
-            tracing::warn!(profile = variable("AWS_PROFILE"), "{warning}");
-        }
         Ok(Bucket {
             has_file_credentials: credentials.is_some(),
             store: client(name, credentials)?,
@@ -74,7 +71,7 @@ impl Bucket {
     fn find_credentials(&mut self) -> io::Result<()> {
         if !self.has_file_credentials {
             let Some(credentials) = FileCredentials::find() else {
-                return aws_profile::check_fallback().map_err(aws_profile::explain);
+                return aws_profile::check_fallback();
             };
             self.store = client(&self.name, Some(credentials))?;
             self.has_file_credentials = true;
@@ -174,7 +171,7 @@ impl BackupTarget for Bucket {
         let mut names = Vec::new();
         loop {
             let page = self.store.list_paginated(start.as_deref(), options.clone());
-            let page = self.runtime.block_on(page).map_err(request_error)?;
+            let page = self.runtime.block_on(page).map_err(redact_s3_error)?;
             let listed = page.result.objects.iter();
             let listed = listed.filter_map(|file| {
                 Some((file.location.as_ref().strip_prefix(&root)?.to_owned(), file.size))
@@ -194,16 +191,16 @@ impl BackupTarget for Bucket {
         content.take(PART_BYTES as u64).read_to_end(&mut first)?;
         self.runtime.block_on(async {
             if first.len() < PART_BYTES {
-                self.store.put(&path, first.into()).await.map_err(request_error)?;
+                self.store.put(&path, first.into()).await.map_err(redact_s3_error)?;
                 return Ok(());
             }
-            let upload = self.store.put_multipart(&path).await.map_err(request_error)?;
+            let upload = self.store.put_multipart(&path).await.map_err(redact_s3_error)?;
             let mut writer = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
             if let Err(error) = send_parts(&mut writer, first, content).await {
                 _ = writer.abort().await; // otherwise the parts remain and are billed
                 return Err(error);
             }
-            writer.finish().await.map_err(request_error)?;
+            writer.finish().await.map_err(redact_s3_error)?;
             Ok(())
         })
     }
@@ -211,7 +208,7 @@ impl BackupTarget for Bucket {
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         self.find_credentials()?;
         let path = self.path(name);
-        let file = self.runtime.block_on(self.store.get(&path)).map_err(request_error)?;
+        let file = self.runtime.block_on(self.store.get(&path)).map_err(redact_s3_error)?;
         let stream = file.into_stream();
         Ok(Box::new(ObjectReader { runtime: &self.runtime, stream, part: Bytes::new() }))
     }
@@ -221,13 +218,9 @@ impl BackupTarget for Bucket {
         let path = self.path(name);
         match self.runtime.block_on(self.store.delete(&path)) {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
-            result => result.map_err(request_error),
+            result => result.map_err(redact_s3_error),
         }
     }
-}
-
-fn request_error(error: object_store::Error) -> io::Error {
-    aws_profile::explain(redact_s3_error(error))
 }
 
 /// Converts an S3 error, keeping only the code and message of its XML body. S3 echoes the access

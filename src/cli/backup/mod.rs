@@ -48,14 +48,7 @@ pub(super) fn run(
         option.as_encoded_bytes().starts_with(b"--write-out=") && option != "--write-out=simple"
     };
     let client = BackupClient { options: &client_options, environment, local_data: &StoredData };
-    let open = |source, own: Option<ClusterId>, streams: &mut StdStreams<'_>| {
-        Source::open(source, own, environment, |warning| {
-            // A member that verifies its own backup has logged the warning.
-            if own.is_none() {
-                streams.print_error(format_args!("warning: {warning}"));
-            }
-        })
-    };
+    let open = |source, own: Option<ClusterId>| Source::open(source, own, environment);
     Ok(match &args.command {
         BackupCommand::Now => client.back_up_now(),
         BackupCommand::Restore(args) if args.data_dir.is_none() && args.only.is_none() => {
@@ -67,7 +60,7 @@ pub(super) fn run(
             ExitStatus::Usage.code()
         }
         BackupCommand::List(source) => {
-            let description = open(source, None, streams)?.describe()?;
+            let description = open(source, None)?.describe()?;
             streams.print(&description);
             0
         }
@@ -75,10 +68,10 @@ pub(super) fn run(
             // A member that verifies its own backup may not be able to read those of other clusters.
             let own = args.copy.as_deref().and_then(FileName::parse).map(|name| name.cluster);
             let listed = Timestamp::now();
-            verify(open(&args.source, own, streams)?, listed, args, streams, &client)?
+            verify(open(&args.source, own)?, listed, args, streams, &client)?
         }
         BackupCommand::Restore(args) => {
-            let source = open(&args.source, None, streams)?;
+            let source = open(&args.source, None)?;
             match &args.only {
                 Some(prefix) => restore_prefix(source, args, prefix, streams, &client)?,
                 None => restore_member(source, args, streams, &client)?,

@@ -38,7 +38,6 @@ impl Source {
         args: &SourceArgs,
         cluster: Option<ClusterId>,
         environment: &[(OsString, OsString)],
-        warn: impl FnOnce(String),
     ) -> Result<Source, CommandError> {
         let variable = |option: &str| {
             ["CALLBOARD", "ETCD"].into_iter().find_map(|prefix| {
@@ -65,9 +64,6 @@ impl Source {
         };
 
         let destination = Destination::parse(&location)?;
-        if let Some(warning) = destination.identity_warning() {
-            warn(warning);
-        }
         let failed = |error| CommandError::Io(location.clone(), error);
         let mut stored = destination.open_reader().map_err(failed)?;
         let cluster = cluster.or(args.cluster);

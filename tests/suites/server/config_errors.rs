@@ -213,6 +213,8 @@ fn the_endpoint_and_role_of_an_aws_profile_are_not_silently_ignored() {
         ("AWS_SHARED_CREDENTIALS_FILE", &file),
         ("AWS_PROFILE", "p"),
         ("AWS_ACCESS_KEY_ID", ""),
+        ("AWS_SECRET_ACCESS_KEY", ""),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
     ];
     let output = callboard(&["serve", "--check-config", "--backup-to=s3://b"], &env, dir.path());
     assert!(String::from_utf8_lossy(&output.stderr).contains("endpoint_url"), "{output:?}");
@@ -222,5 +224,5 @@ fn the_endpoint_and_role_of_an_aws_profile_are_not_silently_ignored() {
     let mut server = Server::prepare(&["--backup-to=s3://b"]);
     server.spawn_with_variables(&variables);
     server.wait_ready();
-    server.wait_for_log("role_arn in the AWS profile");
+    server.wait_for_log("role_arn is not supported");
 }

@@ -47,31 +47,25 @@ fn start_mocks(dir: &Path) -> (Vec<(&'static str, String)>, Arc<AtomicBool>) {
 }
 
 #[test]
-fn an_unusable_profile_is_an_error_unless_the_instance_role_works() {
+fn an_unusable_profile_is_an_error_although_the_instance_role_works() {
     const LISTED: &str = "has no backup";
     let dir = tempfile::tempdir().unwrap();
     let (variables, is_queried) = start_mocks(dir.path());
     let (named, disabled) = (("AWS_PROFILE", "p"), ("AWS_EC2_METADATA_DISABLED", "True"));
     let container = ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/dev/null");
     let unreadable = ("AWS_SHARED_CREDENTIALS_FILE", dir.path().to_str().unwrap());
-    let denying = FakeEndpoint::new().serve(|request| {
-        request.respond("403 Forbidden", "<Error><Code>AccessDenied</Code></Error>");
-    });
-    let denying = format!("http://{denying}");
-    let denied = ("AWS_ENDPOINT_URL", denying.as_str());
+    fs::write(dir.path().join("keys"), KEYS).unwrap();
+    let keys = dir.path().join("keys");
+    let keys = ("AWS_SHARED_CREDENTIALS_FILE", keys.to_str().unwrap());
     for (extra, config, expected, uses_instance_role) in [
         (&[][..], "", LISTED, true),
         (&[named], "[profile p]\nregion = here", LISTED, true),
-        (&[named], "", LISTED, true),
-        (&[named], "[profile p]\nrole_arn = x", LISTED, true),
-        (&[named], "", "warning: AWS_PROFILE has no keys", true),
-        (&[named], "[profile p]\nrole_arn = x", "warning: role_arn in the AWS profile", true),
-        (&[named, denied], "", "it is missing", true),
-        (&[named, disabled], "", "it is missing", false),
-        (&[named, disabled], "[profile p]\nrole_arn = x", "role_arn is not supported", false),
-        (&[named, disabled], "[profile p]\nsso_session = x", "sso_session is not supported", false),
-        (&[named, disabled], KEYS, "in the config file", false),
-        (&[named, disabled, unreadable], "[profile p]\nregion = here", "Is a directory", false),
+        (&[named], "", "it is missing", false),
+        (&[named], "[profile p]\nrole_arn = x", "role_arn is not supported", false),
+        (&[named, keys], "[profile p]\nrole_arn = x", "role_arn is not supported", false),
+        (&[], "[default]\nsso_session = x", "sso_session is not supported", false),
+        (&[named], KEYS, "in the config file", false),
+        (&[named, unreadable], "[profile p]\nregion = here", "Is a directory", false),
         (&[disabled], "", "unset AWS_EC2_METADATA_DISABLED", false),
         (&[disabled, container], "", LISTED, false),
         (&[disabled, ("AWS_SKIP_SIGNATURE", "true")], "", LISTED, false),
@@ -90,7 +84,6 @@ fn a_member_serves_while_it_waits_for_the_keys_of_its_profile() {
     let dir = tempfile::tempdir().unwrap();
     let (mut variables, is_queried) = start_mocks(dir.path());
     variables.push(("AWS_PROFILE", "p".to_owned()));
-    variables.push(("AWS_EC2_METADATA_DISABLED", "true".to_owned()));
     let mut server = Server::prepare(&["--backup-to=s3://b", "--backup-interval=100ms"]);
     server.spawn_with_variables(&variables);
     server.wait_ready();
@@ -99,16 +92,4 @@ fn a_member_serves_while_it_waits_for_the_keys_of_its_profile() {
     fs::write(dir.path().join("credentials"), KEYS).unwrap();
     wait_for_no_lag(&server);
     assert!(!is_queried.load(Ordering::SeqCst));
-}
-
-#[test]
-fn a_member_with_an_unusable_profile_warns_and_backs_up_with_the_instance_role() {
-    let dir = tempfile::tempdir().unwrap();
-    let (mut variables, _) = start_mocks(dir.path());
-    variables.push(("AWS_PROFILE", "p".to_owned()));
-    let mut server = Server::prepare(&["--backup-to=s3://b", "--backup-interval=100ms"]);
-    server.spawn_with_variables(&variables);
-    server.wait_ready();
-    wait_for_no_lag(&server);
-    server.wait_for_log("AWS_PROFILE has no keys");
 }
