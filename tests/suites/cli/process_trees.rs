@@ -112,6 +112,63 @@ fn a_lost_lock_kills_processes_that_ignore_sigterm() {
 }
 
 #[test]
+fn a_killed_lock_takes_the_whole_tree_with_it() {
+    let server = start_server();
+    // One process ignores SIGTERM, and one is an orphan. Without variables, only descendants count.
+    for (name, prefix, orphans) in [("a", &[][..], 0), ("b", &["env", "-u", "ETCD_LOCK_KEY"], 1)] {
+        let args = [&["lock", name, "--"], prefix, &["./job", ""]].concat();
+        _ = fs::remove_file(server.dir().join("pids"));
+        let running = running::start(&server, &args);
+        let pids = job_pids(&server, &running);
+        running.signal(Signal::KILL);
+        let survivors = eventually(|| {
+            let is_running = |pid: &&String| {
+                fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|it| !it.contains(") Z"))
+            };
+            let survivors: Vec<_> = pids.iter().filter(is_running).collect();
+            if survivors.len() <= orphans { Ok(survivors) } else { Err(survivors) }
+        });
+        for pid in survivors {
+            _ = kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL);
+        }
+    }
+}
+
+#[test]
+fn a_program_stops_its_workers_itself() {
+    let server = start_server();
+    let script = "#!/bin/sh\n\
+                  trap 'touch finish; wait; exit' TERM; rm -f finish\n\
+                  sh -c 'echo began; until [ -e finish ]; do sleep 0.02; done; echo job done' &\n\
+                  wait\n";
+    write_script(&server, "pool", script);
+    for line in ["run /app/ --restart -- ./pool", "lock name ./pool", "register a b:1 -- ./pool"] {
+        let mut running = running::start(&server, &line.split(' ').collect::<Vec<_>>());
+        running.wait_for_line("began");
+        if line.starts_with("run") {
+            assert_eq!(run(&server, &["put", "/app/color", "blue"]).status, 0);
+            running.wait_for_line("job done");
+            running.wait_for_line("began");
+        }
+        running.signal(Signal::TERM);
+        running.wait_for_line("job done");
+        running.wait_exit();
+    }
+}
+
+#[test]
+fn a_nested_command_behind_a_waiting_script_is_stopped() {
+    let server = start_server();
+    let script = r#"trap wait TERM; "$BIN" register web 10.0.0.1:80 -- sleep 100 & wait"#;
+    let outer =
+        format!(r#"exec "$BIN" run /app/ --restart --stop-timeout=100s -- sh -c '{script}'"#);
+    let running = running::spawn(&mut wrapped(&server, &["sh", "-c"], &outer));
+    running.wait_for_line("registered");
+    assert_eq!(run(&server, &["put", "/app/color", "blue"]).status, 0);
+    running.wait_for_line("deregistered");
+}
+
+#[test]
 fn a_restart_waits_for_the_old_tree_and_spares_inherited_children() {
     let server = start_server();
     let script = r#"sleep 100 & echo "sidecar $!"; exec "$BIN" run /app/ --restart --stop-timeout=300ms -- ./job ''"#;

@@ -7,3 +7,4 @@ mod process_tree;
 pub mod signals;
 pub mod subprocess;
 pub mod supervisor;
+pub mod watchdog;

@@ -120,6 +120,20 @@ impl Children {
         branches
     }
 
+    fn has_running_program(&self) -> bool {
+        self.programs.values().any(Option::is_none)
+    }
+
+    /// Returns the processes that get SIGTERM first. A program decides when its workers stop, but a
+    /// script does not pass the signal on to a nested supervisor.
+    fn first_to_terminate(&self, branches: &[Vec<Process>]) -> Vec<Process> {
+        let is_program = |process: &Process| {
+            process.pid().is_some_and(|pid| self.programs.get(&pid.as_raw_pid()) == Some(&None))
+        };
+        let processes = branches.iter().flatten().copied();
+        processes.filter(|process| is_program(process) || process.is_supervisor()).collect()
+    }
+
     fn send(&mut self, processes: &[Process], signal: Signal) {
         for &process in processes {
             let Some(pid) = process.pid() else { continue };
@@ -166,12 +180,18 @@ pub async fn until_signal(
     Ok(Some(signal))
 }
 
-/// Forwards a signal that this process received. An exit request goes to the process tree, up to
-/// nested supervisors, because a shell does not pass it on. Any other signal goes to the programs.
+/// Forwards a signal that this process received. SIGTERM goes to the programs and to nested
+/// supervisors. SIGINT and SIGQUIT go to the process tree up to those, as a terminal would send them,
+/// because a shell waits for its command to get them too. Any other signal goes to the programs.
 pub fn forward(signal: StopSignal) {
     let mut children = children();
     if signal.is_exit_request() && !signal.is_from_keyboard {
-        let processes = children.branches(Descendants::UpToSupervisors).concat();
+        let branches = children.branches(Descendants::UpToSupervisors);
+        let processes = if signal.kind == Signal::TERM && children.has_running_program() {
+            children.first_to_terminate(&branches)
+        } else {
+            branches.concat()
+        };
         return children.send(&processes, signal.kind);
     }
     let running = children.programs.iter().filter(|(_, status)| status.is_none());
@@ -183,14 +203,14 @@ pub fn forward(signal: StopSignal) {
     }
 }
 
-/// Sends SIGTERM to all programs and their descendants, up to nested supervisors, and SIGKILL to
-/// all that remain after `grace`. Returns when all have exited, with whether SIGKILL was needed.
-/// Cancel safe.
+/// Sends SIGTERM to the programs and to nested supervisors, and to the other descendants once the
+/// programs have exited. All that remain after `grace` get SIGKILL. Returns when all have exited, with
+/// whether SIGKILL was needed. Cancel safe.
 pub async fn stop_all(grace: Duration) -> bool {
     stop(Descendants::UpToSupervisors, grace).await
 }
 
-/// Like [`stop_all`], but a nested supervisor cannot delay the SIGTERM for its program.
+/// Like [`stop_all`], but all descendants get SIGTERM immediately.
 pub async fn stop_all_urgently(grace: Duration) -> bool {
     stop(Descendants::All, grace).await
 }
@@ -198,6 +218,7 @@ pub async fn stop_all_urgently(grace: Duration) -> bool {
 async fn stop(terminated: Descendants, grace: Duration) -> bool {
     let started = Instant::now();
     let mut has_killed = false;
+    let mut is_first_scan = true;
     loop {
         let reaped = REAPED.notified();
         let remaining = grace.saturating_sub(started.elapsed());
@@ -208,15 +229,28 @@ async fn stop(terminated: Descendants, grace: Duration) -> bool {
             if branches.is_empty() {
                 return has_killed;
             }
-            for branch in branches {
-                if remaining.is_zero() {
-                    has_killed = true;
-                    children.send(&branch, Signal::KILL);
-                } else if !children.terminated.contains(&branch[0]) {
-                    // This spares the commands that a process runs in order to clean up.
-                    children.send(&branch, Signal::TERM);
+            let has_running_program = children.has_running_program();
+            if remaining.is_zero() {
+                has_killed = true;
+                children.send(&branches.concat(), Signal::KILL);
+            } else if has_running_program && terminated == Descendants::UpToSupervisors {
+                if children.terminated.is_empty() {
+                    let first = children.first_to_terminate(&branches);
+                    children.send(&first, Signal::TERM);
+                }
+            } else {
+                for mut branch in branches {
+                    // This spares the commands that a process runs in order to clean up, unless a
+                    // running program must not be left to stop its workers.
+                    if has_running_program && is_first_scan
+                        || !children.terminated.contains(&branch[0])
+                    {
+                        branch.retain(|process| !children.terminated.contains(process));
+                        children.send(&branch, Signal::TERM);
+                    }
                 }
             }
+            is_first_scan = false;
         }
         let pause = if has_killed { SCAN_INTERVAL } else { SCAN_INTERVAL.min(remaining) };
         _ = timeout(pause, reaped).await;
@@ -253,6 +287,10 @@ impl Program {
             is_signaled: Cell::new(false),
             is_exit_requested: Cell::new(false),
         })
+    }
+
+    pub fn pid(&self) -> Pid {
+        self.pid
     }
 
     /// Waits for the program itself to exit; its descendants may still run. Cancel safe.

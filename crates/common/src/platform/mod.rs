@@ -92,7 +92,8 @@ mod tests {
         descriptor_path direct_io_flag drop_cached_pages give_socket_away
         has_huge_pages ignored_signals invocation_of is_descriptor_directory is_in_unit
         limit_unsent_bytes lower_thread_priority memory_limits mount_table namespace_pids
-        open_file_count own_executable process_name process_table process_usage reserve_space
+        open_file_count own_executable process_environment
+        process_name process_table process_usage reserve_space
         resident_and_swapped_bytes resident_bytes resolver_config set_huge_pages set_process_name
         set_thread_name set_write_timeout socket_buffer_bytes source_address_control stop_listening
         thread_names

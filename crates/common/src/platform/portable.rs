@@ -97,6 +97,10 @@ pub fn namespace_pids(_pid: i32) -> Vec<i32> {
     Vec::new()
 }
 
+pub fn process_environment(_pid: i32) -> Vec<u8> {
+    Vec::new()
+}
+
 pub fn thread_names(_pid: i32) -> Vec<String> {
     Vec::new()
 }

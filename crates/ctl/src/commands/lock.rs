@@ -5,8 +5,9 @@ use std::{
     ffi::{OsStr, OsString},
     future::pending,
     io::{self, IsTerminal as _},
-    os::unix::ffi::OsStrExt as _,
+    os::unix::{ffi::OsStrExt as _, process::CommandExt as _},
     pin::{Pin, pin},
+    process::Command,
     time::Duration,
 };
 
@@ -21,8 +22,10 @@ use callboard_client::{
         signals::StopSignals,
         subprocess::{self, Input, ProgramError},
         supervisor::{self, STOP_TIMEOUT},
+        watchdog::{self, Watchdog},
     },
 };
+use callboard_common::platform;
 use futures_util::{FutureExt as _, future::FusedFuture};
 use tokio::time::{Instant, sleep_until};
 
@@ -31,12 +34,15 @@ use crate::keys::{
     lease_session::{DEFAULT_TTL_SECONDS, LeaseRenewer, LeaseSession, QueueHead, interrupted},
 };
 
+/// The variable in which a program gets the key of its lock.
+const KEY_VARIABLE: &str = "ETCD_LOCK_KEY";
+
 /// Hold a lock until Ctrl-C, or while a program runs
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Signals are forwarded to the program, and the command exits with the program's status. If the lock
 is lost or its lease is about to expire, the program and all its descendants receive SIGTERM, and
-SIGKILL a fifth of the TTL later. The command then fails.
+SIGKILL a fifth of the TTL later. The command then fails. The same signals follow if the command is killed.
 
 Examples:
   callboard lock deploy
@@ -49,9 +55,18 @@ pub struct LockArgs {
     /// Release the lock this many seconds after the connection is lost
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = parse_seconds)]
     ttl: i64,
+    /// Act as the watchdog of the command that holds this key
+    #[arg(long, value_name = "KEY", hide = true)]
+    watchdog: Option<OsString>,
 }
 
 pub async fn run(context: &Context, args: LockArgs) -> Result<(), CommandError> {
+    if let Some(key) = &args.watchdog {
+        let assignment = [KEY_VARIABLE.as_bytes(), b"=", key.as_bytes()].concat();
+        let grace = grace_of(Duration::from_secs(args.ttl.unsigned_abs()));
+        watchdog::run(io::stdin().lock(), &assignment, grace);
+        return Ok(());
+    }
     let Some((name, command)) = args.args.split_first() else {
         let message = "lock takes a lock name argument and an optional command to execute";
         return Err(CommandError::arguments(message));
@@ -94,17 +109,26 @@ impl Lease {
         }
     }
 
-    /// Returns the time that a program has to exit after the lock is lost.
-    fn grace(&self) -> Duration {
-        self.ttl / 5
-    }
-
     /// Waits until only the grace period remains before the lease may expire.
     async fn expiring(&self) {
-        while Instant::now() + self.grace() < self.deadline.get() {
-            sleep_until(self.deadline.get() - self.grace()).await;
+        while Instant::now() + grace_of(self.ttl) < self.deadline.get() {
+            sleep_until(self.deadline.get() - grace_of(self.ttl)).await;
         }
     }
+}
+
+/// Returns the time that a program has to exit after the lock is lost.
+fn grace_of(ttl: Duration) -> Duration {
+    ttl / 5
+}
+
+/// Starts a process that stops the program if this one is killed, before the lease can expire.
+fn start_watchdog(key: &[u8], ttl: Duration) -> Result<Watchdog, CommandError> {
+    let mut command = Command::new(platform::own_executable());
+    command.arg0("callboard").env_clear();
+    command.args(["lock", "--context=", &format!("--ttl={}", ttl.as_secs()), "--watchdog"]);
+    command.arg(OsStr::from_bytes(key));
+    Watchdog::start(command).map_err(|error| CommandError::io("cannot start a watchdog", &error))
 }
 
 async fn hold(
@@ -159,7 +183,7 @@ async fn run_program(
 ) -> Result<(), CommandError> {
     let revision = head.revision.to_string();
     let variables = [
-        ("ETCD_LOCK_KEY", Some(OsStr::from_bytes(&head.key))),
+        (KEY_VARIABLE, Some(OsStr::from_bytes(&head.key))),
         ("ETCD_LOCK_REV", Some(revision.as_ref())),
     ];
     let is_callboard = context.program == Program::Callboard;
@@ -168,7 +192,11 @@ async fn run_program(
     let has_input = is_callboard && io::stdin().is_terminal();
     let input = if has_input { Input::Inherited } else { Input::Nothing };
     let failed = |error: ProgramError| program_failed(&error, context.program);
+    let mut watchdog = is_callboard.then(|| start_watchdog(&head.key, lease.ttl)).transpose()?;
     let program = subprocess::start(command, &variables, input).map_err(failed)?;
+    if let Some(watchdog) = &mut watchdog {
+        watchdog.watch(&program);
+    }
     let lost = async {
         if !is_callboard {
             // etcdctl lets the program finish without the lock.
@@ -188,7 +216,7 @@ async fn run_program(
         loss = lost => loss,
     };
     context.note(format_args!("the lock is lost: {loss}; stopping {}", command[0].display()));
-    let grace = lease.grace().min(lease.deadline.get() - Instant::now());
+    let grace = grace_of(lease.ttl).min(lease.deadline.get() - Instant::now());
     let mut stopped = pin!(supervisor::stop_all_urgently(grace));
     // A renewal that succeeds after all keeps the next holder out until the program has exited.
     tokio::select! {

@@ -115,6 +115,12 @@ pub fn namespace_pids(pid: i32) -> Vec<i32> {
     pids.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
+/// Returns the initial environment of a process in the [`process_table`], with a zero byte after each
+/// variable. It is empty for another user's process.
+pub fn process_environment(pid: i32) -> Vec<u8> {
+    fs::read(format!("/proc/{pid}/environ")).unwrap_or_default()
+}
+
 /// Returns the names of the threads of a process in the [`process_table`].
 pub fn thread_names(pid: i32) -> Vec<String> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
