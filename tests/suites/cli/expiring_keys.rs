@@ -134,7 +134,7 @@ fn the_client_and_kv_renew_each_others_keys() {
 }
 
 #[test]
-fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_say_so() {
+fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_fail() {
     let server = Server::start(&[]);
     let mut client = Client::new(server.endpoint().parse().unwrap());
     client.put("/app/v2", &[("value", "1"), ("ttl", "600")]).unwrap();
@@ -170,14 +170,19 @@ fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_say_so() {
         assert_eq!(client.send(&put.body("5")).unwrap().status(), 200, "{key}");
     }
     check(&mut client, "app", "5");
-    assert!(succeed("export /app/", "").contains("not exported: 2"));
-    assert!(succeed("cp /app/ /permanent/", "").contains("will no longer expire"));
+    let fail = |line: &str, message: &str| {
+        let output = run(&server, &line.split(' ').collect::<Vec<_>>());
+        assert!(output.status == 1 && output.stderr.contains(message), "{line}: {output:?}");
+    };
+    fail("export /app/", "--skip-expiring");
+    fail("cp /app/ /permanent/ --yes", "--keep-lease");
+    succeed("cp /app/ /permanent/ --permanent", "");
     succeed("cp /app/ /copied/ --keep-lease", "");
     succeed("put /lasting 1", "");
     succeed("put /expiring 2 --ttl 900", "");
-    assert!(succeed("cp /lasting /expiring --force", "").contains("destination had a lease"));
+    fail("cp /lasting /expiring --force", "at the destination");
     check(&mut client, "copied", "5");
-    succeed("mv /app/ /moved/ --keep-lease", "");
+    succeed("mv /app/ /moved/", "");
     check(&mut client, "moved", "5");
     assert!(succeed("revert /app/ --to=3", "").contains("2 keys had a lease or TTL"));
 }

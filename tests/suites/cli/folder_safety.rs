@@ -11,7 +11,7 @@ use std::{
 use test_support::{etcd, gate, http::Request, process::Process, server::Server};
 
 use crate::{
-    harness::{eventually, run, succeed, wait_for_output},
+    harness::{eventually, run, run_line, succeed, wait_for_output},
     running::{self, wrapped},
 };
 
@@ -84,28 +84,26 @@ fn revert_goes_by_the_ttl_that_a_directory_had() {
 }
 
 #[test]
-fn export_omits_locks_and_warns_of_other_expiring_keys() {
+fn export_omits_locks_and_needs_a_decision_on_other_expiring_keys() {
     let server = start_with_expiring_keys();
-    let output = succeed(&server, "export /app/");
+    let output = run_line(&server, "export /app/ app.yaml");
+    assert!(output.status == 1 && !server.dir().join("app.yaml").exists(), "{output:?}");
+    let output = succeed(&server, "export /app/ --permanent");
     assert_eq!(output.stdout, "leased: x\nmode: a\nnode:\n  address: x\n");
-    assert!(output.stderr.contains("not exported: 2"), "{output:?}");
     assert_eq!(succeed(&server, "export /app/ --skip-expiring").stdout, "mode: a\n");
     assert_eq!(succeed(&server, "export /app/node/ --skip-expiring").stdout, "{}\n");
 }
 
 #[test]
-fn a_move_leaves_locks_alone_and_asks_before_keys_become_permanent() {
+fn a_move_leaves_locks_alone_and_needs_a_flag_to_make_keys_permanent() {
     let server = start_with_expiring_keys();
     // The key stays in its directory, and so still expires.
     assert_eq!(succeed(&server, "mv /app/node/address /app/node/host").stderr, "");
-    let mut declined = start_on_terminal(&server, "mv /app/ /new/");
-    declined.wait_for_line("use --keep-lease");
-    declined.wait_for_line("a directory with a TTL");
-    declined.write_input("n\n");
-    assert_eq!(declined.wait_exit().code(), Some(1));
+    let output = run_line(&server, "mv /app/ /new/ --yes");
+    assert!(output.status == 1 && output.stderr.contains("a directory with a TTL"), "{output:?}");
     assert_eq!(keys(&server, "/new/"), [""; 0]);
 
-    let output = succeed(&server, "mv /app/ /new/");
+    let output = succeed(&server, "mv /app/ /new/ --permanent");
     assert!(!output.stderr.contains("in the meantime"), "{output:?}");
     assert_eq!(keys(&server, "/app/"), ["/app/lock/1f"]);
     assert_eq!(keys(&server, "/new/"), ["/new/leased", "/new/mode", "/new/node/host"]);
@@ -138,12 +136,18 @@ fn a_busy_key_cancels_only_a_change_that_is_atomic() {
 #[test]
 fn a_move_takes_the_latest_value() {
     let server = start_with_expiring_keys();
-    let mut command = start_on_terminal(&server, "mv /app/ /new/");
-    command.wait_for_line("use --keep-lease");
+    for key in ["mode", "leased"] {
+        succeed(&server, &format!("put /new/{key} old"));
+    }
+    let mut command = start_on_terminal(&server, "mv /app/ /new/ --permanent --force");
+    command.wait_for_line("will be overwritten");
+    succeed(&server, "put /app/late a");
     succeed(&server, "put /app/mode b");
     succeed(&server, "del /app/leased");
     command.write_input("y\n");
     command.wait_for_line("moved 2 keys");
+    command.wait_for_line("did not move 1 key");
+    assert_eq!(command.wait_exit().code(), Some(1));
     wait_for_output(&server, &["get", "/new/mode", "--print-value-only"], "b\n");
 }
 

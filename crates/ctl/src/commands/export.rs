@@ -61,6 +61,9 @@ pub struct ExportArgs {
     /// Omit all keys that expire. `import` and `apply` would recreate them as permanent keys
     #[arg(long)]
     skip_expiring: bool,
+    /// Export the keys that expire like permanent ones
+    #[arg(long, conflicts_with = "skip_expiring")]
+    permanent: bool,
     /// Do not prompt before deleting files
     #[arg(long, short)]
     yes: bool,
@@ -108,7 +111,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
         temporary.remove_on_signal().map_err(failed)?;
     }
     let mut export = Export::create(target, format, &mut temporary.lock()).map_err(failed)?;
-    let (mut count, mut expiring, mut skipped) = (0_u64, 0, 0);
+    let (mut count, mut skipped) = (0_u64, 0);
     loop {
         for key_value in &page.kvs {
             let lifetime = lifetimes.of(&key_value.key, key_value.lease);
@@ -116,8 +119,14 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
                 skipped += 1;
                 continue;
             }
+            if lifetime.expires() && !args.permanent {
+                let key = shown(&key_value.key);
+                return Err(CommandError::failure(format!(
+                    "{key} expires, but `import` and `apply` would recreate it as a permanent key"
+                ))
+                .with_hint("--skip-expiring omits such keys, and --permanent includes them"));
+            }
             count += 1;
-            expiring += u64::from(lifetime.expires());
             let _in_use = temporary.lock();
             let name = &key_value.key[folder.len()..];
             export.add(name, &key_value.value).map_err(|error| match &export {
@@ -136,12 +145,6 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     drop(progress);
     if skipped > 0 && !args.skip_expiring {
         context.note(format_args!("skipping keys of locks and elections: {skipped}"));
-    }
-    if expiring > 0 {
-        context.note(format_args!(
-            "warning: keys whose lease or TTL is not exported: {expiring}\n  \
-             `import` and `apply` would recreate them as permanent keys; --skip-expiring omits them"
-        ));
     }
     let in_use = temporary.lock();
     match export {

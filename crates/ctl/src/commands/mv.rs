@@ -49,10 +49,13 @@ pub(super) struct TransferArgs {
     /// Overwrite existing keys that have different values
     #[arg(long, short)]
     force: bool,
-    /// Give the new keys the leases or TTLs of the old ones. Without this option, they are
-    /// permanent, and the locks and elections in a folder are skipped
+    /// Give the new keys the leases or TTLs of the old ones, as `mv` does by default. Without this
+    /// option, the locks and elections in a folder are skipped
     #[arg(long)]
     keep_lease: bool,
+    /// Make the new keys permanent, even if the old keys or the destination expire
+    #[arg(long, conflicts_with = "keep_lease")]
+    permanent: bool,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -115,15 +118,13 @@ enum LostExpiry {
 }
 
 impl LostExpiry {
-    fn warning(self, keys: u64) -> String {
+    fn describe(self, keys: u64) -> String {
         let text = match self {
-            LostExpiry::SourceLease => {
-                "had a lease and will no longer expire; use --keep-lease to keep it"
-            }
-            LostExpiry::SourceDirectory => "from a directory with a TTL will no longer expire",
-            LostExpiry::TargetLease => "at the destination had a lease and will no longer expire",
+            LostExpiry::SourceLease => "with a lease or TTL, which --keep-lease keeps,",
+            LostExpiry::SourceDirectory => "from a directory with a TTL",
+            LostExpiry::TargetLease => "with a lease or TTL at the destination",
         };
-        format!("{} {text}", number_of_keys(keys))
+        format!("{} {text} would no longer expire", number_of_keys(keys))
     }
 }
 
@@ -197,8 +198,8 @@ impl<'a> Transfer<'a> {
         let keys = keys.saturating_sub(plan.locks);
         transfer.ask(keys, &plan)?;
         let done = transfer.write_all(keys, &plan).await?;
-        transfer.note_rest(&plan).await;
-        context.print(&done)
+        context.print(&done)?;
+        transfer.check_rest(&plan).await
     }
 
     /// Notes that a folder has the same name as the key, in case the user meant the folder.
@@ -287,8 +288,8 @@ impl<'a> Transfer<'a> {
         Ok(plan)
     }
 
-    /// Fails if keys would be overwritten without `--force`. Prompts before large changes, and
-    /// before keys become permanent.
+    /// Fails if keys would be overwritten without `--force`, or become permanent without
+    /// `--permanent`. Prompts before large changes.
     fn ask(&self, keys: u64, plan: &MovePlan) -> Result<(), CommandError> {
         let first = shown(plan.first_overwritten.as_deref().unwrap_or_default());
         let others = match plan.overwritten {
@@ -304,8 +305,12 @@ impl<'a> Transfer<'a> {
             let message = format!("{first}{others} {exist}");
             return Err(CommandError::failure(message).with_hint("use --force to overwrite"));
         }
-        let lost = plan.lost_expiries.iter();
-        let mut warnings: Vec<_> = lost.map(|(cause, &keys)| cause.warning(keys)).collect();
+        if !plan.lost_expiries.is_empty() {
+            let lost = plan.lost_expiries.iter().map(|(cause, &keys)| cause.describe(keys));
+            return Err(CommandError::failure(lost.collect::<Vec<_>>().join("\n"))
+                .with_hint("nothing was changed; --permanent accepts that"));
+        }
+        let mut warnings = Vec::new();
         if !plan.is_one_transaction {
             let (verb, participle) =
                 if self.is_move { ("move", "moved") } else { ("copy", "copied") };
@@ -403,13 +408,17 @@ impl<'a> Transfer<'a> {
             && self.source_lifetimes.of(&source.key, source.lease) == Lifetime::Lock
     }
 
+    fn keeps_leases(&self) -> bool {
+        self.args.keep_lease || (self.is_move && !self.args.permanent)
+    }
+
     fn new_lease(&self, source: &KeyValue) -> i64 {
-        if self.args.keep_lease { source.lease } else { 0 }
+        if self.keeps_leases() { source.lease } else { 0 }
     }
 
     fn lost_expiry(&self, item: &TransferItem) -> Option<LostExpiry> {
         let target_expires = |lease| self.target_lifetimes.of(&item.target, lease).expires();
-        if !self.needs_write(item) || target_expires(item.new_lease) {
+        if self.args.permanent || !self.needs_write(item) || target_expires(item.new_lease) {
             return None;
         }
         match self.source_lifetimes.of(&item.source.key, item.source.lease) {
@@ -425,7 +434,7 @@ impl<'a> Transfer<'a> {
     fn is_finished(&self, item: &TransferItem) -> bool {
         item.present.as_ref().is_some_and(|present| {
             present.value == item.source.value
-                && (!self.args.keep_lease
+                && (!self.keeps_leases()
                     || present.lease == item.source.lease
                     || (LeaseKind::of(&item.source.key, item.source.lease) == LeaseKind::V2
                         && present.lease != 0))
@@ -442,17 +451,18 @@ impl<'a> Transfer<'a> {
         self.is_move || !self.is_finished(item)
     }
 
-    /// Reports keys that were added to a folder while it was moved.
-    async fn note_rest(&self, plan: &MovePlan) {
-        if self.is_move
-            && self.is_folder
-            && let Ok(rest) = folders::count(self.context, &self.from, 0).await
-            && rest > plan.locks
-        {
-            let (from, keys) = (shown(&self.from), number_of_keys(rest - plan.locks));
-            self.context
-                .note(format_args!("did not move {keys} written to {from} in the meantime"));
+    /// Fails if keys were added to a folder while it was moved.
+    async fn check_rest(&self, plan: &MovePlan) -> Result<(), CommandError> {
+        if !self.is_move || !self.is_folder {
+            return Ok(());
         }
+        let rest = folders::count(self.context, &self.from, 0).await?.saturating_sub(plan.locks);
+        if rest == 0 {
+            return Ok(());
+        }
+        let (from, keys) = (shown(&self.from), number_of_keys(rest));
+        Err(CommandError::failure(format!("did not move {keys} written to {from} in the meantime"))
+            .with_hint("run the command again to move the rest"))
     }
 }
 
@@ -493,8 +503,8 @@ impl WritePlan for Transfer<'_> {
             target: old.target.clone(),
             present,
         };
-        let is_unannounced = self.lost_expiry(&item).is_some() && self.lost_expiry(old).is_none();
-        Ok(if is_unannounced || (self.is_overwritten(&item) && !self.args.force) {
+        let loses_expiry = self.lost_expiry(&item).is_some();
+        Ok(if loses_expiry || (self.is_overwritten(&item) && !self.args.force) {
             Replanned::Busy
         } else if self.needs_write(&item) {
             Replanned::Retry(item)
