@@ -12,7 +12,10 @@ use crate::storage::mvcc::{State, auth::KeySpan};
 /// lease or a TTL are set apart, because they would become permanent.
 pub(super) fn contents(state: &State, prefix: &[u8]) -> PrefixContents {
     let expiring_dirs = state.dirs.iter().filter(|dir| dir.lease.0 != 0);
-    let lifetimes = Lifetimes { directories: expiring_dirs.map(|dir| dir.path.clone()).collect() };
+    let lifetimes = Lifetimes {
+        directories: expiring_dirs.map(|dir| dir.path.clone()).collect(),
+        ..Lifetimes::default()
+    };
     let is_permanent = |key: &[u8], lease: i64| !lifetimes.of(key, lease).expires();
 
     let mut contents =

@@ -43,9 +43,11 @@ impl RpcHandlers {
             if wanted > state.revision {
                 return Err(V3Error::FutureRevision);
             }
+            let directories = expiring_directories(state, keys, wanted);
             Ok(ExpiringDirectoriesResponse {
                 header: header.map(|it| ResponseHeader { revision: state.revision.0 as i64, ..it }),
-                paths: expiring_directories(state, keys, wanted).into_iter().collect(),
+                paths: directories.known.into_iter().collect(),
+                unknown_paths: directories.unknown.into_iter().collect(),
             })
         };
         Ok(self.api.run_read(caller, self.api.connection(), keys, authorize, cost, read).await?)

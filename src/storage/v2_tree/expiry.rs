@@ -11,13 +11,24 @@ use crate::{
     types::{ClusterVersion, Revision},
 };
 
+/// The directories whose keys expire.
+pub struct ExpiringDirectories {
+    pub known: BTreeSet<Bytes>,
+    /// The directories that may have had a TTL. The deletion of a directory does not record the TTLs
+    /// of its subdirectories, and the revisions that set them may have been compacted.
+    pub unknown: BTreeSet<Bytes>,
+}
+
 /// Returns the directories that had a TTL at `revision` and can contain any of `keys`. The revision
 /// must not be compacted.
-///
-/// The deletion of a directory does not record the TTLs of its subdirectories. Such a TTL is found
-/// only if the revision that set it is still in the history.
-pub fn expiring_directories(state: &State, keys: &KeyRange, revision: Revision) -> BTreeSet<Bytes> {
+pub fn expiring_directories(
+    state: &State,
+    keys: &KeyRange,
+    revision: Revision,
+) -> ExpiringDirectories {
     let mut expiring = BTreeSet::new();
+    let mut unknown = BTreeSet::new();
+    let mut changed_earlier = BTreeSet::new();
     let mut changed_later = BTreeSet::new();
     let history = state.compacted_record().into_iter().chain(state.history_from(Revision(0)));
     for record in history.take_while(|_| revision < state.revision) {
@@ -26,10 +37,18 @@ pub fn expiring_directories(state: &State, keys: &KeyRange, revision: Revision) 
             for path in &change.removed_dirs {
                 expiring.remove(path);
             }
+            changed_earlier.extend(change.removed_dirs.iter().chain([&change.path]));
             change.after.as_ref()
         } else {
             let is_first_change = changed_later.insert(&change.path);
-            changed_later.extend(&change.removed_dirs);
+            for path in &change.removed_dirs {
+                if changed_later.insert(path)
+                    && !changed_earlier.contains(path)
+                    && state.compacted.0 > 0
+                {
+                    unknown.insert(path);
+                }
+            }
             match &change.before {
                 _ if !is_first_change => continue,
                 Some(DirBefore::Dir(before)) => Some(before),
@@ -44,11 +63,13 @@ pub fn expiring_directories(state: &State, keys: &KeyRange, revision: Revision) 
     }
     let current = state.dirs.iter().filter(|it| it.lease.0 != 0).map(|it| &it.path);
     expiring.extend(current.filter(|path| !changed_later.contains(*path)));
-    expiring.retain(|path| {
+    let can_contain_keys = |path: &&Bytes| {
         let children = [&path[..], b"/"].concat();
         keys.key.starts_with(&children) || keys.contains(&children)
-    });
-    expiring.into_iter().cloned().collect()
+    };
+    let [known, unknown] = [expiring, unknown]
+        .map(|paths| paths.into_iter().filter(can_contain_keys).cloned().collect());
+    ExpiringDirectories { known, unknown }
 }
 
 /// Returns the directories whose TTL ends when v3 deletes `keys`, because these include their whole

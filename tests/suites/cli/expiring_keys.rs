@@ -184,18 +184,34 @@ fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_fail() {
     check(&mut client, "copied", "5");
     succeed("mv /app/ /moved/", "");
     check(&mut client, "moved", "5");
-    assert!(succeed("revert /app/ --to=3", "").contains("2 keys had a lease or TTL"));
+    fail("revert /app/ --to=3", "2 keys had a lease or TTL");
 }
 
 #[test]
-fn revert_says_that_a_later_ttl_remains() {
+fn revert_fails_if_a_later_ttl_would_remain() {
     let server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/key", "permanent"]).status, 0);
     for value in ["temporary", "permanent"] {
         assert_eq!(run(&server, &["put", "/key", value, "--ttl=600"]).status, 0);
         let output = run(&server, &["revert", "/key", "--to=2"]);
-        assert!(output.status == 0 && output.stderr.contains("will still expire"), "{output:?}");
+        assert!(output.status == 1 && output.stderr.contains("will still expire"), "{output:?}");
+        assert_eq!(run(&server, &["revert", "/key", "--to=2", "--ignore-expiry"]).status, 0);
     }
+}
+
+#[test]
+fn revert_fails_if_the_ttl_of_a_directory_is_no_longer_known() {
+    let server = Server::start(&[]);
+    let mut client = Client::new(server.endpoint().parse().unwrap());
+    client.put("/app/node", &[("dir", "true"), ("ttl", "600")]).unwrap();
+    for key in ["/app/node/address", "/app/mode"] {
+        client.put(key, &[("value", "x")]).unwrap();
+    }
+    assert_eq!(run(&server, &["compaction", "4"]).status, 0);
+    client.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
+    let output = run(&server, &["revert", "/app/", "--to=4"]);
+    assert!(output.status == 1 && output.stderr.contains("1 key may have expired"), "{output:?}");
+    assert_eq!(run(&server, &["revert", "/app/", "--to=4", "--ignore-expiry"]).status, 0);
 }
 
 #[test]
@@ -213,7 +229,7 @@ fn reverting_a_folder_leaves_the_keys_of_running_programs_alone() {
         "del /app/dead",
         "put /app/live y --ttl=600",
         "put /app/port bad",
-        "revert /app/ --to=4",
+        "revert /app/ --to=4 --ignore-expiry",
     ] {
         succeed(line);
     }

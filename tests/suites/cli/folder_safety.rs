@@ -53,7 +53,7 @@ fn expiring_keys_are_not_deleted_even_without_the_v2_api() {
     server.wait_ready();
     let all = keys(&server, "/app/");
     fs::write(server.dir().join("app.yaml"), "mode: b").unwrap();
-    for line in ["apply app.yaml /app/ --prune", "revert /app/ --to=2"] {
+    for line in ["apply app.yaml /app/ --prune", "revert /app/ --to=2 --ignore-expiry"] {
         succeed(&server, "put /app/node2/extra x");
         succeed(&server, line);
         assert_eq!(keys(&server, "/app/"), all, "{line}");
@@ -78,7 +78,9 @@ fn revert_goes_by_the_ttl_that_a_directory_had() {
         for (method, path) in later {
             v2(&server, method, &format!("/{name}/{path}"));
         }
-        succeed(&server, &format!("revert /{name}/ --to={revision}"));
+        let revert = format!("revert /{name}/ --to={revision}");
+        assert_eq!(run_line(&server, &revert).status, i32::from(!is_recreated), "{name}");
+        succeed(&server, &format!("{revert} --ignore-expiry"));
         assert_eq!(keys(&server, &format!("/{name}/")).len(), usize::from(is_recreated), "{name}");
     }
 }

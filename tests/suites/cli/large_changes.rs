@@ -96,8 +96,9 @@ fn revert_names_the_revision_before_a_change_that_was_split() {
         write_file(&server, 0..300, "worse");
         let notes = succeed(&server, "apply app.json /app/").stderr;
         let to = notes.lines().find_map(|line| line.split_once(" with --to ")).unwrap().1;
-        let warning = succeed(&server, "revert /app/").stderr;
-        assert!(warning.ends_with(&format!("all of them, use --to {to}\n")), "{name}: {warning}");
+        let output = run_line(&server, "revert /app/ --yes");
+        let names_revision = output.stderr.ends_with(&format!("all of them, use --to {to}\n"));
+        assert!(output.status == 1 && names_revision, "{name}: {output:?}");
         succeed(&server, &format!("revert /app/ --to={to}"));
         assert_eq!(succeed(&server, "export /app/").stdout.matches("good").count(), 300, "{name}");
 
@@ -105,6 +106,17 @@ fn revert_names_the_revision_before_a_change_that_was_split() {
         succeed(&server, "put /app/k0001 other");
         assert_eq!(succeed(&server, "revert /app/").stderr, "", "{name}");
     }
+}
+
+#[test]
+fn revert_recognizes_a_transaction_that_was_filled_in_another_folder() {
+    let server = etcd::start(&[]);
+    let folder = |name| (0..100).map(move |number| format!("/{name}/k{number:02}: x\n"));
+    let document: String = folder("a").chain(folder("b")).collect();
+    fs::write(server.dir().join("all.yaml"), document).unwrap();
+    succeed(&server, "apply all.yaml");
+    let output = run_line(&server, "revert /b/");
+    assert!(output.status == 1 && output.stderr.ends_with("use --to 1\n"), "{output:?}");
 }
 
 #[test]

@@ -31,7 +31,7 @@ Examples:
   callboard revert /app/ --to 10m        as of 10 minutes ago
 
 `callboard history` lists the revisions. Keys that did not exist at that point are deleted.
-In a folder, keys with a lease or TTL are neither deleted nor recreated.")]
+In a folder, locks and elections are left alone.")]
 pub struct RevertArgs {
     /// The key or folder
     name: OsString,
@@ -41,6 +41,10 @@ pub struct RevertArgs {
     /// In a folder, leave out the keys that are not known that far back, and revert the others
     #[arg(long)]
     skip_unknown: bool,
+    /// Revert although leases and TTLs cannot be restored. In a folder, keys that expire are then
+    /// neither deleted nor recreated
+    #[arg(long)]
+    ignore_expiry: bool,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -73,6 +77,9 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         (target, Scope::After(revision))
     } else {
         let (target, revision) = last_change::find(context, &name).await?;
+        if target.is_folder {
+            last_change::check_is_whole(context, &target, revision).await?;
+        }
         (target, Scope::Only(revision))
     };
     let reversal = Reversal::plan(context, &target, scope, args.skip_unknown).await?;
@@ -86,21 +93,16 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     if !is_json {
         show(context, changes, shown_max)?;
     }
-    reversal.warnings.iter().for_each(|text| context.note(format_args!("warning: {text}")));
-    if let (Scope::Only(last), true) = (scope, target.is_folder) {
-        let earlier = last_change::earlier_parts(context, &target, last).await?;
-        if let Some(first) = earlier.last() {
-            context.note(format_args!(
-                "warning: revision {last} seems to be the last of {} transactions of one change; to \
-                 undo all of them, use --to {}",
-                earlier.len() + 1,
-                first - 1
-            ));
-        }
-    }
-    let mut written = None;
     if changes.is_empty() {
         reversal.check_empty(scope)?;
+    }
+    if !reversal.expiry_conflicts.is_empty() && !args.ignore_expiry {
+        return Err(CommandError::failure(reversal.expiry_conflicts.join("\n"))
+            .with_hint("nothing was changed; --ignore-expiry accepts that"));
+    }
+    reversal.expiry_conflicts.iter().for_each(|conflict| context.note(conflict));
+    let mut written = None;
+    if changes.is_empty() {
         let subject = if reversal.is_partial { "the rest of " } else { "" };
         say(format!("no changes: {subject}{name} already matches revision {revision}"))?;
     } else if args.dry_run {

@@ -206,11 +206,7 @@ pub async fn last_changes(
         return Ok(log);
     }
     // The history also has the keys that expire.
-    let changes = last_events(context, target, limit).await?.into_iter().map(|event| KeyChange {
-        deleted: event.r#type() == EventType::Delete,
-        kv: event.kv,
-        ..KeyChange::default()
-    });
+    let changes = last_events(context, target, limit).await?.into_iter().map(change_of);
     Ok(ChangeLog { changes: changes.collect(), has_details: false, ..log })
 }
 
@@ -257,6 +253,20 @@ async fn last_events(
     }
     events.extend(older.into_iter().rev());
     Ok(events.into())
+}
+
+/// Returns the changes to all keys at a revision that is not the last. Returns `None` if the user may
+/// not read them, or they have been compacted.
+pub async fn transaction_at(context: &Context, revision: i64) -> Option<Vec<KeyChange>> {
+    let mut changes = Vec::new();
+    let add = |event| changes.push(change_of(event));
+    let end =
+        read_events(context, &range_of(&Bytes::new()), revision, Some(revision + 1), add).await;
+    matches!(end, Ok(None)).then_some(changes)
+}
+
+fn change_of(event: Event) -> KeyChange {
+    KeyChange { deleted: event.r#type() == EventType::Delete, kv: event.kv, ..KeyChange::default() }
 }
 
 fn revision_of(event: &Event) -> i64 {

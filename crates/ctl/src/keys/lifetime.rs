@@ -1,7 +1,7 @@
 //! Decides whether a key expires, for all commands that work on folders.
 //!
 //! A key that expires belongs to a running program. No command deletes such a key as a side effect,
-//! or makes it permanent without saying so first.
+//! or makes it permanent unless a flag accepts that.
 
 use std::collections::BTreeSet;
 
@@ -42,6 +42,8 @@ impl Lifetime {
 pub struct Lifetimes {
     /// The paths of the v2 directories with a TTL.
     pub directories: BTreeSet<Bytes>,
+    /// The paths of the v2 directories that may have had a TTL at an earlier revision.
+    pub unknown_directories: BTreeSet<Bytes>,
 }
 
 impl Lifetimes {
@@ -55,6 +57,11 @@ impl Lifetimes {
         let sign = if lease < 0 { "-" } else { "" };
         let is_lock = key.ends_with(format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes());
         if is_lock { Lifetime::Lock } else { Lifetime::Lease(lease) }
+    }
+
+    /// Whether a key that seems permanent may have expired with a directory.
+    pub fn is_unknown(&self, key: &[u8]) -> bool {
+        parents(key).any(|path| self.unknown_directories.contains(path))
     }
 
     /// Reads the lifetimes for the keys and the revision of `range`. Members before 0.5.0 report no
@@ -72,7 +79,10 @@ impl Lifetimes {
     ) -> Result<Lifetimes, CommandError> {
         let request = ExpiringDirectoriesRequest { key, range_end, revision };
         if let Some(response) = call_extension(context, request).await? {
-            return Ok(Lifetimes { directories: response.paths.into_iter().collect() });
+            return Ok(Lifetimes {
+                directories: response.paths.into_iter().collect(),
+                unknown_directories: response.unknown_paths.into_iter().collect(),
+            });
         }
         // etcd has neither extension, and its v2 directories do not contain v3 keys.
         let probe = RevisionTimesRequest { revisions: vec![1], ..Default::default() };
@@ -81,7 +91,7 @@ impl Lifetimes {
         }
         let paths = deleted.iter().flat_map(|key| parents(key).map(|path| key.slice_ref(path)));
         let directories = Directories::new(context).await?.with_ttl(paths.collect()).await?;
-        Ok(Lifetimes { directories })
+        Ok(Lifetimes { directories, ..Lifetimes::default() })
     }
 }
 
@@ -100,7 +110,8 @@ mod tests {
 
     #[test]
     fn a_key_expires_with_its_lease_or_any_of_its_directories() {
-        let lifetimes = Lifetimes { directories: [Bytes::from("/a/ttl")].into() };
+        let lifetimes =
+            Lifetimes { directories: [Bytes::from("/a/ttl")].into(), ..Lifetimes::default() };
         for (key, lease, expected) in [
             ("/a/ttl/b/c", 0, Lifetime::Directory),
             ("/a/ttl/b", 7, Lifetime::Lease(7)),

@@ -15,7 +15,7 @@ use crate::keys::{
     comparison::{ChangedKey, RevisionDiff},
     folders::number_of_keys,
     history::HistoryTarget,
-    lifetime::Lifetimes,
+    lifetime::{Lifetime, Lifetimes},
     transactions::read_keys,
     writer::conflict,
 };
@@ -49,9 +49,12 @@ pub struct Reversal {
     pub differences: Vec<ChangedKey>,
     /// The keys that are left out, because they are not known that far back.
     pub unknown_keys: Vec<Bytes>,
-    pub warnings: Vec<String>,
+    /// Describes how leases and TTLs keep the result from matching the earlier revision.
+    pub expiry_conflicts: Vec<String>,
     /// The number of keys that are left out, because they expire or did so.
     expiring: u64,
+    /// The number of keys of locks and elections, which are always left out.
+    locks: u64,
     /// Whether it is unknown which other keys have changed.
     is_incomplete: bool,
     /// Whether keys are left out for any reason.
@@ -94,7 +97,7 @@ impl Reversal {
             Lifetimes::read(context, range_at(revision)).await?
         };
         let at = format!("at revision {revision}");
-        reversal.warn(
+        reversal.add_conflict(
             comparison.leased_only_before,
             &format!(
                 "had no lease or TTL {at}, but will still expire; `callboard put` makes a key permanent"
@@ -102,7 +105,7 @@ impl Reversal {
         );
         reversal.add(differences, target.is_folder, [now, then], &at);
         reversal.is_incomplete = comparison.complete_from().is_some();
-        reversal.is_partial = reversal.expiring + comparison.expiring_keys() > 0
+        reversal.is_partial = reversal.expiring + reversal.locks + comparison.expiring_keys() > 0
             || !comparison.unknown_keys.is_empty();
         Ok(Reversal { unknown_keys: comparison.unknown_keys, ..reversal })
     }
@@ -128,11 +131,10 @@ impl Reversal {
                 change.before = now;
                 return true;
             }
-            let lease = lease_of(now.as_ref().or(change.before.as_ref()));
-            if lifetimes.of(&change.key, lease).expires() {
-                self.expiring += 1;
-            } else {
-                busy.push(change.key.clone());
+            match lifetimes.of(&change.key, lease_of(now.as_ref().or(change.before.as_ref()))) {
+                Lifetime::Permanent => busy.push(change.key.clone()),
+                Lifetime::Lock => self.locks += 1,
+                Lifetime::Lease(_) | Lifetime::Directory => self.expiring += 1,
             }
             false
         });
@@ -151,34 +153,47 @@ impl Reversal {
         at: &str,
     ) {
         let (mut lost_leases, mut not_recreated, mut kept) = (0, 0, self.expiring);
+        let mut doubtful = 0;
         for change in differences {
             // A key keeps its current lifetime. Its lease at that revision has probably expired.
             let now = lifetimes_now.of(&change.key, lease_of(change.before.as_ref()));
             let then = lifetimes_then.of(&change.key, lease_of(change.after.as_ref()));
             let is_lifetime_lost = change.after.is_some() && then.expires() && then != now;
-            if is_folder && change.before.is_none() && is_lifetime_lost {
+            if is_folder && [now, then].contains(&Lifetime::Lock) && now != then {
+                self.locks += 1;
+            } else if is_folder && change.before.is_none() && is_lifetime_lost {
                 not_recreated += 1;
             } else if is_folder && now.expires() && (change.after.is_none() || is_lifetime_lost) {
                 kept += 1;
             } else {
                 lost_leases += u64::from(is_lifetime_lost && !now.expires());
+                let becomes_permanent = change.after.is_some() && !now.expires() && !then.expires();
+                doubtful += u64::from(becomes_permanent && lifetimes_then.is_unknown(&change.key));
                 let (key, before) = (change.key.clone(), change.before.clone());
                 let after = change.after.as_ref().map(|after| after.value.clone());
                 self.changes.push(PlannedChange { key, before, after });
                 self.differences.push(change);
             }
         }
-        self.warn(
+        self.add_conflict(
             lost_leases,
             &format!("had a lease or TTL {at}, which reverting does not restore"),
         );
-        self.warn(not_recreated, &format!("had a lease or TTL {at}, and will not be recreated"));
-        self.warn(kept, "with a later lease or TTL will not be changed");
+        self.add_conflict(
+            doubtful,
+            &format!("may have expired with a v2 directory {at}, but will be permanent"),
+        );
+        self.add_conflict(
+            not_recreated,
+            &format!("had a lease or TTL {at}, and will not be recreated"),
+        );
+        self.add_conflict(kept, "with a later lease or TTL will not be changed");
         self.expiring = kept + not_recreated;
     }
 
-    fn warn(&mut self, keys: u64, text: &str) {
-        self.warnings.extend((keys > 0).then(|| format!("{} {text}", number_of_keys(keys))));
+    fn add_conflict(&mut self, keys: u64, text: &str) {
+        self.expiry_conflicts
+            .extend((keys > 0).then(|| format!("{} {text}", number_of_keys(keys))));
     }
 
     /// Fails if there is nothing to write only because everything has been left out.
@@ -186,7 +201,7 @@ impl Reversal {
         let is_last_change = matches!(scope, Scope::Only(_));
         let cause = if self.is_incomplete || (is_last_change && !self.unknown_keys.is_empty()) {
             "the earlier values are unknown"
-        } else if is_last_change && self.expiring > 0 {
+        } else if is_last_change && self.expiring + self.locks > 0 {
             "the last change was to a key with a lease"
         } else {
             return Ok(());
