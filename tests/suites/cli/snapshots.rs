@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::FileTypeExt as _, process::Command, thread};
 
-use test_support::server::Server;
+use test_support::{http::Request, server::Server};
 
 use crate::harness::{command, run};
 
@@ -132,4 +132,18 @@ fn a_marker_or_a_compressed_or_piped_snapshot_is_rejected_with_a_remedy() {
             assert!(output.status == 1 && output.stderr.contains(remedy), "{args:?}: {output:?}");
         }
     }
+}
+
+#[test]
+fn a_corrupt_member_is_saved_only_on_request() {
+    let server = Server::start(&[]);
+    let status = run(&server, &["get", "a", "-w", "json"]).stdout;
+    let member =
+        &serde_json::from_str::<serde_json::Value>(&status).unwrap()["header"]["member_id"];
+    let alarm = format!(r#"{{"action":"ACTIVATE","alarm":"CORRUPT","memberID":"{member}"}}"#);
+    let request = Request::new("POST", "/v3/maintenance/alarm").body(alarm);
+    assert_eq!(server.client().send(&request).unwrap().status(), 200);
+    assert_eq!(run(&server, &["snapshot", "save", "a.db"]).status, 1);
+    assert!(!server.dir().join("a.db").exists());
+    assert_eq!(run(&server, &["snapshot", "save", "a.db", "--allow-corrupt"]).status, 0);
 }

@@ -176,9 +176,8 @@ fn root_can_disarm_every_alarm_even_after_a_restart() {
             assert!(!cluster.try_run(0, login, "put /k w").status.success(), "{alarm}");
             cluster.run(0, login, "member list");
             let saved = cluster.try_run(0, login, "snapshot save saved.db");
-            let notes = String::from_utf8_lossy(&saved.stderr);
-            assert!(saved.status.success(), "{notes}");
-            assert_eq!(notes.contains("has a CORRUPT alarm"), alarm == "CORRUPT", "{notes}");
+            assert_eq!(saved.status.success(), alarm != "CORRUPT", "{saved:?}");
+            cluster.run(0, login, "snapshot save saved.db --allow-corrupt");
             cluster.run(0, login, "alarm disarm");
             cluster.run(0, login, "put /k w");
         }

@@ -51,6 +51,9 @@ enum SnapshotCommand {
         /// The file or pipe to write, or - for standard output
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
+        /// Save the data of a member that has a CORRUPT alarm, for analysis
+        #[arg(long)]
+        allow_corrupt: bool,
     },
     /// Show information about a snapshot file
     #[command(override_usage = "callboard snapshot status [OPTIONS] <FILE>")]
@@ -109,9 +112,9 @@ struct RestoreArgs {
 
 pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandError> {
     match args.command {
-        SnapshotCommand::Save { files } => {
+        SnapshotCommand::Save { files, allow_corrupt } => {
             let [file] = exactly(files, "snapshot save expects one argument")?;
-            let saved = save(context, context.client().await?, &file).await;
+            let saved = save(context, context.client().await?, &file, allow_corrupt).await;
             saved.map_err(|error| error.with_etcdctl_status(ExitStatus::Interrupted))
         }
         SnapshotCommand::Status { files } => {
@@ -136,7 +139,12 @@ fn check_exists(operation: &str, path: &Path) -> Result<(), CommandError> {
 }
 
 /// Downloads a snapshot to a file, a pipe or standard output.
-async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), CommandError> {
+async fn save(
+    context: &Context,
+    client: &Client,
+    path: &Path,
+    allows_corrupt: bool,
+) -> Result<(), CommandError> {
     if client.endpoints().len() > 1 {
         let endpoints = client.endpoints().join(" ");
         let message =
@@ -144,7 +152,14 @@ async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), Com
         return Err(CommandError::arguments(message)
             .with_hint("a snapshot is taken from one member; choose it with --endpoints"));
     }
-    let endpoint = client.current_endpoint().to_owned();
+    let endpoint = client.current_endpoint();
+    if !allows_corrupt && !context.global.is_etcdctl && is_corrupt(context, client, endpoint).await
+    {
+        return Err(CommandError::failure(
+            "this member has a CORRUPT alarm, so its data may be wrong",
+        )
+        .with_hint("save the snapshot from another member, or pass --allow-corrupt"));
+    }
     let stream = open_stream(path).map_err(|error| CommandError::io(path.display(), &error))?;
     let is_file = stream.is_none();
     match stream {
@@ -153,9 +168,6 @@ async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), Com
         }
         Some(mut stream) => download(context, client, &mut stream, path).await?,
         None => save_file(context, client, path).await?,
-    }
-    if is_corrupt(context, client, &endpoint).await {
-        context.note("warning: this member has a CORRUPT alarm, so its data may be wrong");
     }
     if is_file {
         context.output.write(format!("Snapshot saved at {}\n", path.display()).as_bytes())?;
