@@ -100,8 +100,7 @@ impl LocalData for StoredData {
         let hashes = users.map(|(name, user)| {
             (name.clone(), user.password_hash.as_ref().map(|hash| hash.0.clone()))
         });
-        let set_at = auth.users().iter().map(|(name, user)| (name.clone(), user.since)).collect();
-        Ok(PasswordHashes { is_auth_enabled: auth.enabled(), by_user: hashes.collect(), set_at })
+        Ok(PasswordHashes { is_auth_enabled: auth.enabled(), by_user: hashes.collect() })
     }
 
     fn log(

@@ -131,9 +131,6 @@ pub struct PasswordHashes {
     pub is_auth_enabled: bool,
     /// The bcrypt hash of each user, or `None` for a user that cannot log in with a password.
     pub by_user: BTreeMap<String, Option<String>>,
-    /// The auth revision at which each user was created or last got a password. All users that
-    /// were converted from etcd's data have the same one.
-    pub set_at: BTreeMap<String, u64>,
 }
 
 /// The arguments of `snapshot restore`.

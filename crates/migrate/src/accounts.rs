@@ -25,7 +25,7 @@ pub const ROOT: &str = "root";
 /// ordinary role.
 const GUEST: &str = "guest";
 
-/// The role in which a migration records the users that it has copied. It is never copied itself.
+/// The role in which earlier releases record the users that they have copied. It is never copied itself.
 pub const ORIGINS_ROLE: &str = "callboard/migration";
 
 /// A role's permissions, keyed by range start and end.

@@ -32,6 +32,9 @@ pub struct MigrateArgs {
     /// Verify, switch or finish even though etcd's v2 store differs or cannot be read
     #[arg(long, requires = "ending")]
     pub(super) leave_v2_keys: bool,
+    /// Switch even though the destination has users, roles or leased keys that the source lacks
+    #[arg(long, requires = "switch")]
+    pub(super) keep_extra: bool,
     /// Compare the clusters and exit
     #[arg(long, group = "ending", conflicts_with = "reverse")]
     pub(super) verify: bool,

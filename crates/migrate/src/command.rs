@@ -9,12 +9,14 @@ use std::{
 use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
+    rpc::api::etcdserverpb::AuthRoleDeleteRequest,
     system::signals::StopSignals,
 };
 use rustix::process::Signal;
 
 use crate::{
     account_sync::UserCopier,
+    accounts::ORIGINS_ROLE,
     args::MigrateArgs,
     cluster::V3Cluster,
     connection::{self, for_old_cluster},
@@ -25,7 +27,7 @@ use crate::{
         position::Phase,
     },
     host::SystemHost,
-    origins, passwords,
+    passwords,
     remote::Remote,
     users::{UserOptions, UserPlan},
     v2_store::V2Store,
@@ -144,7 +146,6 @@ async fn execute<'a>(
             given: args.passwords.as_deref().map(passwords::read).transpose()?.unwrap_or_default(),
             generated_file: args.new_passwords.clone(),
             is_switch: args.switch,
-            is_reverse: args.reverse,
             enables_auth: args.enable_auth,
         },
         verification,
@@ -156,6 +157,7 @@ async fn execute<'a>(
         is_one_way: args.one_way,
         switch_timeout: args.switch.then_some(args.switch_timeout),
         may_overwrite: args.overwrite,
+        keeps_extra: args.keep_extra,
         operations_max: args.max_txn_ops.max(2),
     };
     let (from, to, host) = (Remote::new(source), Remote::new(target), SystemHost::new(context));
@@ -170,7 +172,8 @@ async fn execute<'a>(
         result = status.report(context, source, when_current) => match result? {},
     }
     if args.switch && !args.reverse && target.is_callboard {
-        origins::delete_record(target).await;
+        // The role grants nothing, and usually does not exist.
+        _ = target.try_call(AuthRoleDeleteRequest { role: ORIGINS_ROLE.to_owned() }).await;
     }
     if args.switch && !args.reverse && users.verification.v2_store.is_used().await? {
         context.note(

@@ -13,7 +13,6 @@ mod command;
 mod connection;
 mod engine;
 mod host;
-mod origins;
 mod passwords;
 mod remote;
 mod status;

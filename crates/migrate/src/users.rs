@@ -28,7 +28,6 @@ use tonic::Code;
 use crate::{
     accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
     cluster::V3Cluster,
-    origins,
     passwords::{self, HashOrigin, Passwords},
     v2_cluster,
 };
@@ -41,8 +40,6 @@ pub struct UserOptions {
     pub generated_file: Option<PathBuf>,
     /// Whether clients are about to switch to the target.
     pub is_switch: bool,
-    /// Whether the target is the old cluster.
-    pub is_reverse: bool,
     /// Whether authentication will be enabled at the target.
     pub enables_auth: bool,
 }
@@ -73,10 +70,6 @@ pub struct UserPlan {
     recreated: BTreeSet<String>,
     /// The users that were copied from the source, and have since been deleted there.
     deleted: Vec<String>,
-    /// The users that prevent a cutover: they have roles, and may have been deleted at the source.
-    unexplained: Vec<String>,
-    /// The users whose origin must be recorded, or `None` if the target keeps no such record.
-    copies: Option<BTreeSet<String>>,
     /// The new credentials of this process, if the plan changes its own password at the target.
     next_login: Option<Credentials>,
     /// The credentials with which root can log in, if authentication is to be enabled.
@@ -105,13 +98,10 @@ impl UserPlan {
         }
         warn(context, "unknown users in --passwords", &missing_from(&wanted, options.given.keys()));
         let extra = if plan.accounts.is_some() && target.is_callboard {
-            extra_users(source, target, &wanted).await?
+            deletable_users(source, target, &wanted).await?
         } else {
-            BTreeMap::new()
+            Vec::new()
         };
-        let has_accounts = plan.accounts.as_ref().is_some_and(|it| *it != Accounts::default());
-        plan.copies = (has_accounts && target.is_callboard && !options.is_reverse)
-            .then(|| wanted.keys().cloned().collect());
         if wanted.is_empty() && extra.is_empty() && !options.enables_auth {
             return Ok(plan);
         }
@@ -131,13 +121,12 @@ impl UserPlan {
                 passwords::generate_missing(path, wanted.keys().filter(needs_password))?;
             known = generated.into_iter().chain(known).collect();
         }
-        if let Some(copies) = &mut plan.copies {
-            let earlier = origins::possible_copies(source, target, &at_target.set_at).await?;
-            copies.extend(earlier.into_iter().filter(|name| present.contains_key(name)));
-        }
-        plan.classify(extra, &at_target, &known);
-        plan.unexplained
-            .retain(|name| options.is_switch && present.get(name).is_some_and(|it| !it.is_empty()));
+        // Only a hash from etcd proves that a user is a copy. The comparison reports the others.
+        let is_copy = |name: &String| {
+            let hash = at_target.by_user.get(name).and_then(Option::as_deref);
+            hash.map(HashOrigin::of) == Some(HashOrigin::Etcd)
+        };
+        plan.deleted = extra.into_iter().filter(is_copy).collect();
         let can_import = can_import(target).await?;
         for name in wanted.keys() {
             let source_hash = at_source.by_user.get(name).and_then(Option::as_deref);
@@ -176,30 +165,6 @@ impl UserPlan {
         let is_auth_used = at_target.is_auth_enabled || options.enables_auth;
         plan.report(context, source, target, options.is_switch && is_auth_used)?;
         Ok(plan)
-    }
-
-    /// Decides what happens to the users of [`extra_users`]. Only a hash from etcd proves that one
-    /// is a copy. A user without a password, or with one from the `known` files, may be a copy too,
-    /// unless it is known to have been added at the target.
-    fn classify(
-        &mut self,
-        extra: BTreeMap<String, bool>,
-        at_target: &PasswordHashes,
-        known: &Passwords,
-    ) {
-        let has_accounts = self.accounts != Some(Accounts::default());
-        for (name, may_delete) in extra {
-            let hash = at_target.by_user.get(&name).and_then(Option::as_deref);
-            let is_copy = hash.map(HashOrigin::of) == Some(HashOrigin::Etcd);
-            let may_be_copy = has_accounts
-                && (hash.is_none() || known.contains_key(&name))
-                && self.copies.as_ref().is_none_or(|copies| copies.contains(&name));
-            if is_copy && may_delete {
-                self.deleted.push(name);
-            } else if is_copy || may_be_copy {
-                self.unexplained.push(name);
-            }
-        }
     }
 
     /// Returns the users and roles that the plan copies, or `None` if they cannot be read.
@@ -313,20 +278,6 @@ impl UserPlan {
         context: &Context,
         target: &V3Cluster<'_>,
     ) -> Result<(), CommandError> {
-        if let Some(copies) = &self.copies {
-            origins::record(target, copies).await?;
-        }
-        if !self.unexplained.is_empty() {
-            return Err(CommandError::failure(format!(
-                "cannot switch: these users may have been deleted in the source, but would keep \
-                 their roles in {}: {}",
-                target.name(),
-                self.unexplained.join(", ")
-            ))
-            .with_hint("remove them there with `callboard user delete`")
-            .with_hint("to keep a user, create it with its roles in the source too")
-            .with_hint("if they are v2 users, pass --from-user=root with its v2 password"));
-        }
         for name in &self.deleted {
             if read_target(target).await?.users.contains_key(name) {
                 target.call(AuthUserDeleteRequest { name: name.clone() }).await?;
@@ -456,27 +407,26 @@ async fn source_hashes(
         .map_err(|error| error.with_hint("no snapshot is needed if --passwords lists every user"))
 }
 
-/// Returns the users that only the target has, except root and the source's v2 users, and whether
-/// each may be deleted. This process's user may not, nor any if the v2 users cannot be listed.
-async fn extra_users(
+/// Returns the users that only the target has, except root, this process's user and the source's v2
+/// users. Returns none if the v2 users cannot be listed.
+async fn deletable_users(
     source: &V3Cluster<'_>,
     target: &V3Cluster<'_>,
     wanted: &BTreeMap<String, BTreeSet<String>>,
-) -> Result<BTreeMap<String, bool>, CommandError> {
+) -> Result<Vec<String>, CommandError> {
     let login = target.client().credentials().map(|login| login.name.clone());
     let mut names: Vec<_> =
         Accounts::read(target).await?.unwrap_or_default().users.into_keys().collect();
-    names.retain(|name| !wanted.contains_key(name) && name != ROOT);
-    let mut has_unlisted_users = false;
+    names.retain(|name| !wanted.contains_key(name) && name != ROOT && Some(name) != login.as_ref());
     if !names.is_empty() && !source.is_callboard {
         let client = v2_cluster::V2Cluster::new(source)?;
         match client.account_names().await {
             Some(v2_names) => names.retain(|name| !v2_names.contains(&("user", name.clone()))),
-            None => has_unlisted_users = client.auth_status().await != Some(false),
+            None if client.auth_status().await == Some(false) => {}
+            None => names.clear(),
         }
     }
-    let may_delete = |name: &String| !has_unlisted_users && Some(name) != login.as_ref();
-    Ok(names.iter().map(|name| (name.clone(), may_delete(name))).collect())
+    Ok(names)
 }
 
 async fn read_target(target: &V3Cluster<'_>) -> Result<Accounts, CommandError> {

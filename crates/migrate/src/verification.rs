@@ -264,8 +264,8 @@ impl Verification<'_> {
     }
 }
 
-/// Compares users or roles. Those that only the new cluster has do not prevent a cutover to it, but
-/// a rollback must not bring back a deleted user.
+/// Compares users or roles. One that only the destination has may have been deleted in the source,
+/// except for root, without which the destination could not use authentication.
 fn compare_names<T: PartialEq>(
     kind: &str,
     old: &BTreeMap<String, T>,
@@ -274,14 +274,23 @@ fn compare_names<T: PartialEq>(
     comparison: &mut Comparison,
 ) {
     for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-        let (difference, is_loss) = match (old.get(name), new.get(name)) {
+        let (cluster, is_at_destination) = match (old.get(name), new.get(name)) {
             (old, new) if old == new => continue,
-            (_, None) => ("only in the old cluster", !is_reverse || kind == "user"),
-            (None, _) => ("only in the new cluster", is_reverse),
-            _ => ("different permissions", true),
+            (_, None) => ("old", is_reverse),
+            (None, _) => ("new", !is_reverse),
+            _ => {
+                comparison.add_loss(format!("{kind} {name}: different permissions"));
+                continue;
+            }
         };
-        comparison.losses += u64::from(is_loss);
-        comparison.add(format!("{kind} {name}: {difference}"));
+        let difference = format!("{kind} {name}: only in the {cluster} cluster");
+        if !is_at_destination {
+            comparison.add_loss(difference);
+        } else if name == ROOT && !is_reverse {
+            comparison.add(difference);
+        } else {
+            comparison.add_extra(difference);
+        }
     }
 }
 

@@ -42,6 +42,9 @@ pub struct Comparison {
     /// How many of the differences would make clients lose data or fail after a cutover.
     #[serde(skip)]
     pub losses: u64,
+    /// How many of the differences are things that only the destination has.
+    #[serde(skip)]
+    pub extras: u64,
     /// The advice that is printed if there are losses.
     #[serde(skip)]
     pub hint: Option<&'static str>,
@@ -51,6 +54,12 @@ impl Comparison {
     /// Adds a difference that prevents a cutover.
     pub fn add_loss(&mut self, difference: String) {
         self.losses += 1;
+        self.add(difference);
+    }
+
+    /// Adds something that only the destination has, which prevents a cutover unless it is accepted.
+    pub fn add_extra(&mut self, difference: String) {
+        self.extras += 1;
         self.add(difference);
     }
 

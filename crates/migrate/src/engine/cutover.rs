@@ -2,6 +2,7 @@
 //! continue there. Everything that is slow or likely to fail is done before writes are blocked.
 
 use bytes::Bytes;
+use callboard_client::output::shown;
 use futures_util::future::try_join_all;
 
 use super::{
@@ -52,13 +53,20 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Clusters { source: self.source, target: self.target, is_reverse: self.options.is_reverse }
     }
 
-    /// Compares the clusters at the position, and fails if clients would lose anything.
+    /// Compares the clusters at the position, and fails if clients would lose or gain anything.
     async fn compare(&self, cursor: &Cursor) -> Result<(), Error> {
         self.waiting_for.set("the comparison of all keys");
         let (unmerged, _) = self.client_writes(cursor).await?;
         let mut has_difference = false;
+        let mut local_keys = Vec::new();
         let is_expected = async |pair: &Pair| {
-            if unmerged.contains_key(&pair.key) || self.is_local(cursor, pair).await? {
+            if unmerged.contains_key(&pair.key) {
+                return Ok(true);
+            }
+            if self.is_local(cursor, pair).await? {
+                if !self.accounts.is_v2_key(&pair.key).await? {
+                    local_keys.push(pair.key.clone());
+                }
                 return Ok(true);
             }
             // A merged write is in the source at a later revision than the position.
@@ -79,13 +87,26 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.clusters().compare_leases(self.host, &mut comparison).await?;
         self.clusters().compare_room(&mut comparison).await?;
         self.accounts.compare(&mut comparison).await?;
+        let target = &self.target.identity().name;
+        for key in local_keys {
+            comparison
+                .add_extra(format!("{}: has a lease that exists only in {target}", shown(&key)));
+        }
         check(&comparison)?;
+        if comparison.extras > 0 && !self.options.keeps_extra {
+            return Err(Error::Failed(format!(
+                "cannot switch: {target} has users, roles or keys that the source lacks or has deleted\n\
+                 {}\n\
+                 delete them there, or pass --keep-extra",
+                comparison.details().join("\n")
+            )));
+        }
         for line in comparison.details() {
             self.host.note(line);
         }
         let gap = cursor.revision - cursor.target_revision;
         if gap > PADDING_BATCH && self.target.raise_revision(0).await?.is_none() {
-            let (source, target) = (&self.source.identity().name, &self.target.identity().name);
+            let source = &self.source.identity().name;
             if gap > PADDING_MAX {
                 return Err(Error::Failed(format!(
                     "cannot switch: the revision of {target} is {gap} lower than that of {source}, \

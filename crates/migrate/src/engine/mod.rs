@@ -77,6 +77,8 @@ pub struct Options {
     pub switch_timeout: Option<Duration>,
     /// Whether to discard the target's own keys and changes.
     pub may_overwrite: bool,
+    /// Whether a cutover accepts users, roles and leased keys that only the target has.
+    pub keeps_extra: bool,
     /// The maximum number of operations per transaction, including the position.
     pub operations_max: usize,
 }

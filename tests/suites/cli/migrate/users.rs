@@ -137,7 +137,7 @@ fn users_that_were_deleted_in_etcd_are_deleted_in_the_new_cluster() {
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok("user delete ann");
     new.ok("user add local:new");
-    clusters.migrate("--switch").exits(0, &["deleted the user ann"]);
+    clusters.migrate("--switch --keep-extra").exits(0, &["deleted the user ann"]);
     assert_eq!(new.ok("user list"), "local\n");
 }
 
@@ -183,7 +183,9 @@ fn cutover_fails_while_a_deleted_user_would_keep_its_roles() {
         old.ok(&format!("user grant-role {name} root"));
     }
     drop(clusters.migrate("--new-passwords=made").in_sync());
-    for (side, status, text) in [(&old, 1, ": ann, machine"), (&new, 0, "point the clients")] {
+    for (side, status, text) in
+        [(&old, 1, "user machine: only in the new"), (&new, 0, "point the clients")]
+    {
         assert!(old.accepts_writes(""));
         side.ok("user delete ann");
         side.ok("user delete machine");
@@ -195,30 +197,18 @@ fn cutover_fails_while_a_deleted_user_would_keep_its_roles() {
 }
 
 #[test]
-fn cutover_keeps_certificate_users_that_were_added_only_in_callboard() {
-    let add = |side: &Side<'_>, name: &str| {
-        side.ok(&format!("user add {name} --no-password"));
-        side.ok(&format!("user grant-role {name} root"));
-    };
-    for is_restored in [false, true] {
-        let mut clusters = Clusters::start();
-        add_users(&clusters.old());
-        add(&clusters.old(), "leaver");
-        if is_restored {
-            clusters.restore_snapshot("");
-            clusters.old().ok("user delete leaver"); // no migration has seen this user
-        }
-        let (old, new) = (clusters.old(), clusters.new_side());
-        add(&new, "before");
-        drop(clusters.migrate("").in_sync());
-        add(&new, "during");
-        if !is_restored {
-            old.ok("user delete leaver");
-        }
-        clusters.migrate("--switch").exits(1, &[": leaver\n"]);
-        new.ok("user delete leaver");
-        clusters.migrate("--switch").exits(0, &[]);
-        assert_eq!(new.ok("user list"), "ann\nbefore\nduring\nroot\n");
-        assert_eq!(new.ok("role list"), "root\n");
-    }
+fn cutover_fails_at_any_user_or_role_that_only_the_destination_has() {
+    let mut clusters = Clusters::start();
+    add_users(&clusters.old());
+    clusters.old().ok("role add former");
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    // Her hash no longer shows that she came from etcd.
+    set_password(&new, "ann", "new", "");
+    old.ok("user delete ann");
+    old.ok("role delete former");
+    let differences = ["user ann: only in the new", "role former: only in the new", "--keep-extra"];
+    clusters.migrate("--switch").exits(1, &differences);
+    assert!(old.accepts_writes(""));
+    clusters.migrate("--switch --keep-extra").exits(0, &differences[..2]);
 }

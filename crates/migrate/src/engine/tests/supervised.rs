@@ -341,6 +341,25 @@ fn keys_of_clients_are_never_deleted_without_an_order() {
 }
 
 #[test]
+fn a_key_that_only_the_target_has_needs_a_flag() {
+    let mut world = quiet(true);
+    world.may_renumber = true;
+    world.start(world.replicate());
+    world.run_for(2000);
+    let now = world.network.now.get();
+    world.model(1).grant(77, 1000, now).unwrap();
+    world.model(1).apply(&[Operation::set("early".into(), Some((Bytes::new(), 77)))]);
+    world.run_for(2000);
+    let message = world.run(Options { keeps_extra: false, ..world.switch() });
+    assert!(
+        message.contains("early: has a lease") && message.contains("--keep-extra"),
+        "{message}"
+    );
+    assert!(world.model(0).accepts_writes());
+    assert_eq!(world.run(world.switch()), "");
+}
+
+#[test]
 fn a_different_order_is_found_and_repaired() {
     let mut world = quiet(true);
     let content = world.model(1).content(b"b");

@@ -93,6 +93,7 @@ impl World {
             is_one_way: false,
             switch_timeout: None,
             may_overwrite: false,
+            keeps_extra: true,
             operations_max,
         }
     }
