@@ -19,6 +19,9 @@ pub struct MigrateArgs {
     /// Replicate from the new cluster to the old one, after the switch
     #[arg(long)]
     pub(super) reverse: bool,
+    /// Unblock the old cluster after the cutover at this revision, if --reverse has run before it
+    #[arg(long, value_name = "REVISION", requires = "reverse", conflicts_with = "switch")]
+    pub(super) unblock: Option<i64>,
     /// Never change the source's keys, and stop if a client writes to the destination
     #[arg(long)]
     pub(super) one_way: bool,

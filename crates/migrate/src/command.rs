@@ -157,6 +157,7 @@ async fn execute<'a>(
         is_one_way: args.one_way,
         switch_timeout: args.switch.then_some(args.switch_timeout),
         may_overwrite: args.overwrite,
+        unblocked_cutover: args.unblock,
         keeps_extra: args.keep_extra,
         operations_max: args.max_txn_ops.max(2),
     };

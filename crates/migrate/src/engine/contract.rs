@@ -15,8 +15,10 @@ pub const CUTOVER_LEASE: i64 = 0x63_616c_6c62_6f71;
 pub const REJECTION_LEASE: i64 = 0x63_616c_6c62_6f72;
 /// The lease that identifies the target of a cutover until its position does.
 pub const DESTINATION_LEASE: i64 = 0x63_616c_6c62_6f73;
-/// The leases that record in the old cluster when the phase last rejected a `--reverse` process.
-pub const RESTART_LEASES: [i64; 2] = [0x63_616c_6c62_6f74, 0x63_616c_6c62_6f75];
+/// The lease that records that a `--reverse` process has run, so that a supervisor may start it again.
+pub const REVERSE_LEASE: i64 = 0x63_616c_6c62_6f76;
+/// The leases that earlier releases grant for a rejected `--reverse` process.
+const FORMER_LEASES: [i64; 2] = [0x63_616c_6c62_6f74, 0x63_616c_6c62_6f75];
 /// The TTL of a lease that serves as a record, because a key would take a revision: ten years.
 pub const RECORD_TTL: i64 = 10 * 365 * 24 * 3600;
 
@@ -220,8 +222,9 @@ pub trait Cluster {
 
     /// Lists the leases other than the migration's own.
     async fn client_leases(&self) -> Result<Option<BTreeSet<i64>>, Error> {
-        let own = [FOLLOWER_LEASE, CUTOVER_LEASE, REJECTION_LEASE, DESTINATION_LEASE];
-        let own = own.into_iter().chain(RESTART_LEASES).collect();
+        let own =
+            [FOLLOWER_LEASE, CUTOVER_LEASE, REJECTION_LEASE, DESTINATION_LEASE, REVERSE_LEASE];
+        let own = own.into_iter().chain(FORMER_LEASES).collect();
         Ok(self.leases().await?.map(|ids| &ids - &own))
     }
 

@@ -19,7 +19,6 @@ pub mod pairs;
 pub mod phase;
 pub mod position;
 mod replication;
-mod restarts;
 mod start;
 #[cfg(test)]
 mod tests;
@@ -77,6 +76,8 @@ pub struct Options {
     pub switch_timeout: Option<Duration>,
     /// Whether to discard the target's own keys and changes.
     pub may_overwrite: bool,
+    /// The revision of the cutover whose block `--reverse` may lift, although it has run before.
+    pub unblocked_cutover: Option<i64>,
     /// Whether a cutover accepts users, roles and leased keys that only the target has.
     pub keeps_extra: bool,
     /// The maximum number of operations per transaction, including the position.
@@ -254,7 +255,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     async fn round(&self, cursor: &mut Option<Cursor>) -> Result<bool, Error> {
         let (stored, opposite, state) = self.read_state().await?;
         if self.stage.get() == Stage::Starting
-            && let Some(is_complete) = self.admit(state, &stored).await?
+            && let Some(is_complete) = self.admit(state, &stored, &opposite).await?
         {
             return Ok(is_complete);
         }

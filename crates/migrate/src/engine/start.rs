@@ -7,7 +7,7 @@ use super::{
     comparison::find_lost_keys,
     contract::{
         Access, CUTOVER_LEASE, Cluster, DESTINATION_LEASE, Entry, Error, FOLLOWER_LEASE, Host,
-        Operation, RECORD_TTL, REJECTION_LEASE,
+        Operation, RECORD_TTL, REJECTION_LEASE, REVERSE_LEASE,
     },
     leases::LeaseMode,
     pairs::{Keys, Pair, Pairs},
@@ -40,17 +40,19 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 
     /// Fails if the phase does not allow this process. Returns `None` if it may replicate, and
     /// otherwise whether it has nothing left to do.
-    pub(super) async fn admit(&self, state: State, stored: &Stored) -> Result<Option<bool>, Error> {
+    pub(super) async fn admit(
+        &self,
+        state: State,
+        stored: &Stored,
+        opposite: &Stored,
+    ) -> Result<Option<bool>, Error> {
         let is_reverse = self.options.is_reverse;
         let is_empty = is_reverse && state.is_new_active.is_none() && !self.has_v3_keys().await?;
         if self.is_follower() {
-            self.check_cutover_is_kept(state).await?;
+            self.check_cutover_is_kept(state, opposite).await?;
         }
         if let Err(error) = state.check_start(is_reverse, is_empty) {
             let is_switched = state.phase == Phase::Switched && state.is_blocked;
-            if is_reverse && self.is_follower() && !self.is_admitted.get() {
-                _ = self.record_rejection().await; // a blocked or full cluster grants no lease
-            }
             if is_switched && self.is_follower() {
                 self.relay_leases().await?;
             }
@@ -67,10 +69,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         if !self.is_admitted.get() {
             self.accounts.plan().await?;
-            let has_begun = state.phase == Phase::Switching || state.is_new_active == Some(true);
-            if !self.is_follower() && !is_reverse && !has_begun {
-                self.check_reverse_has_stopped().await?;
-            }
             self.is_admitted.set(true);
             return Ok(Some(false)); // that can take long enough for the phase to change
         }
@@ -128,7 +126,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 
     /// Keeps a replicating process from unblocking its target, unless it was started for that after
     /// the cutover. After a rollback, a supervised or `--one-way` process needs `alarm disarm`.
-    async fn check_cutover_is_kept(&self, state: State) -> Result<(), Error> {
+    async fn check_cutover_is_kept(&self, state: State, opposite: &Stored) -> Result<(), Error> {
         let (is_reverse, target) = (self.options.is_reverse, &self.target.identity().name);
         if !is_reverse
             && state.is_new_active == Some(true)
@@ -139,14 +137,26 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         if !state.is_blocked || state.is_new_active != Some(is_reverse) {
             self.was_target_unblocked.set(true);
+            if is_reverse && state.phase != Phase::Finished {
+                self.record_reverse().await?;
+            }
             return Ok(());
         }
         let is_stale = self.was_target_unblocked.get();
+        let cutover = opposite.position.revision;
         let reason = match (state.phase, is_reverse) {
-            (Phase::Switched, true) if is_stale => format!(
-                "another cutover has blocked {target}\n\
-                 run this command again once all clients have left that cluster"
-            ),
+            (Phase::Switched, true)
+                if self.options.unblocked_cutover != Some(cutover)
+                    && (is_stale
+                        || self.options.unblocked_cutover.is_some()
+                        || self.target.is_alive(REVERSE_LEASE).await?
+                        || self.source.is_alive(REVERSE_LEASE).await?) =>
+            {
+                format!(
+                    "a cutover has blocked {target}, and this command may be left from before it\n\
+                     once all clients have left that cluster, run it with --unblock {cutover}"
+                )
+            }
             (Phase::Switched, false)
                 if is_stale
                     || self.options.is_one_way
@@ -161,6 +171,21 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             _ => return Ok(()),
         };
         Err(Error::Failed(format!("{reason}\nnothing was changed")))
+    }
+
+    /// Records that `--reverse` has run. Nothing else distinguishes a process that a supervisor starts
+    /// after the next cutover from one that the operator starts once the clients have moved.
+    async fn record_reverse(&self) -> Result<(), Error> {
+        for cluster in [self.target, self.source] {
+            if cluster.is_alive(REVERSE_LEASE).await? {
+                return Ok(());
+            }
+            // A blocked or full cluster grants no lease.
+            if cluster.access().await? == Access::Accepted {
+                return cluster.grant(REVERSE_LEASE, RECORD_TTL).await;
+            }
+        }
+        Ok(())
     }
 
     /// Passes renewals on after a cutover, until the source has no clients or is unblocked.
@@ -464,6 +489,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.target.set_alarm(alarm, false).await?;
         }
         self.was_target_unblocked.set(true);
+        if self.options.is_reverse && self.is_follower() {
+            self.record_reverse().await?;
+        }
         self.host.note(format!("{} accepts writes again", self.target.identity().name));
         // Clients may still be renewing them at the target, and noticing that takes a while.
         self.source.renew(&leases.iter().copied().collect::<Vec<_>>()).await?;

@@ -1,7 +1,5 @@
 //! The recorded phase, and the leases, locks and access control that must outlast a cutover.
 
-use std::thread;
-
 use rustix::process::Signal;
 use test_support::{http::Client, server::Server};
 
@@ -42,7 +40,8 @@ fn commands_in_the_wrong_phase_change_nothing() {
     service.exits(0, &["nothing is left to copy"]);
     assert_rejected(&["", "--overwrite"], "clients have switched");
 
-    drop(clusters.migrate("--reverse").in_sync());
+    assert_rejected(&["--reverse"], "--unblock 3");
+    drop(clusters.migrate("--reverse --unblock=3").in_sync());
     assert_rejected(&["", "--switch", "--overwrite"], "clients have switched");
 
     clusters.migrate("--finish").exits(0, &[]);
@@ -51,30 +50,23 @@ fn commands_in_the_wrong_phase_change_nothing() {
 }
 
 #[test]
-fn a_reverse_service_that_is_left_enabled_stops_the_next_cutover() {
+fn a_reverse_service_that_is_left_enabled_does_not_undo_the_next_cutover() {
     let mut clusters = Clusters::start();
     clusters.old().ok("put a 1");
     clusters.restore_snapshot("");
     let (old, new) = (clusters.old(), clusters.new_side());
     clusters.migrate("--one-way --switch").exits(0, &[]);
+    drop(clusters.migrate("--one-way --reverse").in_sync());
     clusters.migrate("--one-way --reverse --switch").exits(0, &[]);
     new.ok("alarm disarm");
-    let restart = || clusters.migrate("--one-way --reverse").exits(1, &["use the old cluster"]);
-
-    restart();
-    thread::scope(|scope| {
-        let switch = scope.spawn(|| {
-            clusters.migrate("--one-way --switch").exits(1, &["disable the service"]);
-        });
-        while !switch.is_finished() {
-            restart();
-        }
-    });
-    assert!(old.accepts_writes(""));
-
-    clusters.migrate("--one-way --switch").exits(0, &[]);
-    assert!(!old.accepts_writes(""));
-    let _reverse = clusters.migrate("--one-way --reverse").in_sync();
+    let log = clusters.migrate("--one-way --switch").exits(0, &[]);
+    let (_, rest) = log.split_once("has all changes up to revision ").unwrap();
+    let flag = format!("--unblock {}", rest.split_once(';').unwrap().0);
+    for options in ["", "--unblock 2"] {
+        clusters.migrate(&format!("--one-way --reverse {options}")).exits(1, &[&flag]);
+        assert!(!old.accepts_writes(""));
+    }
+    let _reverse = clusters.migrate(&format!("--one-way --reverse {flag}")).in_sync();
     assert!(old.accepts_writes(""));
 }
 

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::engine::{
     Options,
-    contract::{Access, Operation, REJECTION_LEASE, RESTART_LEASES},
+    contract::{Access, Operation, REJECTION_LEASE},
 };
 
 const LOCK_TTL: i64 = 12;
@@ -267,52 +267,35 @@ fn a_restarted_forward_process_does_not_undo_a_rollback() {
     assert!(!world.exits.contains_key(&process.number));
 }
 
-/// Returns a world in which clients have returned to the old cluster, and the options of `--reverse`.
-fn rolled_back() -> (World, Options) {
-    let mut world = quiet(true);
-    assert_eq!(world.run(world.switch()), "");
-    let reverse = world.replicate();
-    assert_eq!(world.run(world.switch()), "");
-    (world, reverse)
-}
-
 #[test]
-fn no_cutover_completes_while_a_reverse_process_is_restarted() {
-    let backoff = [10_000, 20_000, 40_000, 80_000, 160_000, 300_000, 300_000];
-    for delays in [&[100; 30][..], &[5000; 6], &backoff] {
-        let (mut world, reverse) = rolled_back();
-        assert!(world.run(reverse).contains("clients use the old cluster"));
-        let mut switch = world.start(world.switch());
-        let mut refusals = 0;
-        for &delay in delays {
-            world.run_for(delay.min(1000));
-            if let Some((_, message)) = world.exits.get(&switch.number) {
-                assert!(message.contains("disable the service"), "{delay} ms: {message}");
-                (switch, refusals) = (world.start(world.switch()), refusals + 1);
-            }
-            world.run_for(delay.saturating_sub(1000));
-            assert!(world.model(0).accepts_writes(), "{delay} ms: the cutover has begun");
-            assert!(world.run(reverse).contains("clients use the old cluster"));
+fn a_forgotten_reverse_service_never_unblocks_the_old_cluster() {
+    for (has_replicated, is_rejected) in [(true, false), (false, true), (true, true)] {
+        let mut world = quiet(true);
+        assert_eq!(world.run(world.switch()), "");
+        let flagged = world.replicate();
+        let plain = Options { unblocked_cutover: None, ..flagged };
+        if has_replicated {
+            let process = world.start(plain);
+            world.run_for(5000);
+            assert!(world.model(0).accepts_writes(), "the first process needs no flag");
+            process.fault.set(Some(Fault::Crash));
         }
-        assert!(refusals > 0, "{delays:?}");
-    }
-}
-
-#[test]
-fn a_disabled_reverse_service_only_delays_the_next_cutover() {
-    let (mut world, reverse) = rolled_back();
-    for _ in 0..3 {
-        assert!(world.run(reverse).contains("clients use the old cluster"));
+        assert_eq!(world.run(world.switch()), "");
+        if is_rejected {
+            assert!(world.run(plain).contains("clients use the old cluster"));
+        }
+        world.run_for(1_000_000);
+        assert_eq!(world.run(world.switch()), "");
+        let needed = format!("--unblock {}", world.replicate().unblocked_cutover.unwrap());
+        for service in [plain, flagged] {
+            let message = world.run(service);
+            assert!(message.contains(&needed), "{message}");
+            assert!(!world.model(0).accepts_writes(), "rule 1: a completed cutover was undone");
+        }
+        world.start(world.replicate());
         world.run_for(5000);
+        assert!(world.model(0).accepts_writes());
     }
-    let disabled_at = world.network.now.get();
-    assert_eq!(world.run(world.switch()), "");
-    assert!(world.network.now.get() < disabled_at + Duration::from_secs(30));
-    assert!(RESTART_LEASES.iter().all(|id| !world.model(0).leases.contains_key(id)));
-    assert!(!world.model(0).accepts_writes());
-    world.start(reverse);
-    world.run_for(5000);
-    assert!(world.model(0).accepts_writes());
 }
 
 #[test]

@@ -88,12 +88,15 @@ impl World {
     /// Returns the options for replicating from the active cluster.
     pub fn replicate(&self) -> Options {
         let (is_reverse, operations_max) = (self.active == 1, OPERATIONS_MAX);
+        let position = self.model(1).content(&position::POSITION_KEY);
+        let cutover = position.map(|(value, _)| position::Position::parse(&value).revision);
         Options {
             is_reverse,
             is_one_way: false,
             switch_timeout: None,
             may_overwrite: false,
             keeps_extra: true,
+            unblocked_cutover: cutover.filter(|_| is_reverse),
             operations_max,
         }
     }
