@@ -155,5 +155,6 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         # Use a fast local disk or SSD, because every write waits for fsync. Without a
-        # storageClassName, the default class is used.
+        # storageClassName, the default class is used. To change the size later, see "Enlarge the
+        # volumes" in docs/kubernetes-operations.md.
         resources: {requests: {storage: 8Gi}}
