@@ -79,6 +79,11 @@ impl AccountSync for UserCopier<'_> {
         Ok(!self.is_reverse && Box::pin(self.verification.v2_store.has(key)).await?)
     }
 
+    async fn was_v2_key(&self, key: &[u8], value: &[u8]) -> Result<bool, Error> {
+        Ok(!self.is_reverse
+            && Box::pin(self.verification.v2_store.had_recently(key, value)).await?)
+    }
+
     async fn activate(&self) -> Result<(), Error> {
         let Some(root) = self.plan.borrow().0.root_login().cloned() else { return Ok(()) };
         self.target.call_and_log_in(AuthEnableRequest {}, root).await?;

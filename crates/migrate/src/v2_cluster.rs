@@ -45,6 +45,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a responsive member may take to report a change that is already in its history.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
+/// The same for the history of one key. The merge of a client's new key waits this long.
+const LOOKUP_TIME: Duration = Duration::from_millis(200);
+/// The number of changes that etcd keeps for watches.
+pub const HISTORY_LEN: u64 = 1000;
 /// A key that never exists, and is therefore cheap to read.
 const ABSENT_KEY: &str = "/_callboard_migration_absent";
 
@@ -180,20 +184,42 @@ impl V2Cluster {
         let confirm_silence = async {
             sleep(wait).await;
             self.check_health().await?;
-            match timeout(CONFIRMATION_TIME, self.watch(index)).await {
+            match timeout(CONFIRMATION_TIME, self.watch("/", index)).await {
                 Ok(change) => change.map(Some),
                 Err(_) => self.check_health().await.map(|()| None),
             }
         };
         tokio::select! {
             biased;
-            change = self.watch(index) => change.map(Some),
+            change = self.watch("/", index) => change.map(Some),
             change = confirm_silence => change,
         }
     }
 
-    async fn watch(&self, index: u64) -> Result<Response, V2Error> {
-        let mut action = Action::new(Method::GET, keys_path("/"));
+    /// Returns whether the history, which ends at the last known index, shows a key with this value.
+    pub async fn has_written(&self, path: &str, value: &[u8]) -> Result<bool, V2Error> {
+        let last = self.index.get();
+        let mut index = last.saturating_sub(HISTORY_LEN) + 1;
+        while index <= last {
+            // The history responds immediately, but only if it has a change.
+            match timeout(LOOKUP_TIME, self.watch(path, index)).await {
+                Ok(Ok(Response { node, .. }))
+                    if node.key == path && node.value.as_bytes() == value =>
+                {
+                    return Ok(true);
+                }
+                Ok(Ok(change)) => index = change.node.modified_index.max(index) + 1,
+                // Later changes have displaced the oldest ones.
+                Ok(Err(error)) if error.is(&[INDEX_CLEARED]) => index += HISTORY_LEN / 10,
+                Ok(Err(V2Error::Rejected { .. })) | Err(_) => break,
+                Ok(Err(error)) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    async fn watch(&self, path: &str, index: u64) -> Result<Response, V2Error> {
+        let mut action = Action::new(Method::GET, keys_path(path));
         // With `nextEvent`, Callboard reveals a revision of several changes, whatever its options.
         action.query = format!("recursive=true&wait=true&waitIndex={index}&nextEvent=0");
         action.is_watch = true;

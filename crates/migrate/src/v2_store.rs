@@ -130,6 +130,21 @@ impl<'a> V2Store<'a> {
         }
     }
 
+    /// Whether `migrate-v2` may have copied a key with this value, which the store has deleted since.
+    pub async fn had_recently(&self, key: &[u8], value: &[u8]) -> Result<bool, Error> {
+        let path = str::from_utf8(key).ok().filter(|path| path.starts_with('/'));
+        let (Some(path), Ok(Contents { client, .. })) = (path, self.contents().await?) else {
+            return Ok(false);
+        };
+        if !has_marker(self.new).await? {
+            return Ok(false);
+        }
+        match client.has_written(path, value).await {
+            Err(V2Error::NoResponse(_)) => Err(Error::Unavailable),
+            result => Ok(result?),
+        }
+    }
+
     /// Adds each node that differs to the comparison, as a loss.
     pub async fn compare(&self, scope: Scope, comparison: &mut Comparison) -> Result<(), Error> {
         let Contents { client, hidden, .. } = match self.contents().await? {

@@ -325,6 +325,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(Entry { key: MARK_KEY, value, mod_revision: ANY_REVISION, ..Entry::default() })
     }
 
+    async fn is_v2_copy(&self, key: &[u8], content: &Content) -> Result<bool, Error> {
+        let value = content.as_ref().map_or(&[][..], |(value, _)| value);
+        Ok(self.accounts.is_v2_key(key).await? || self.accounts.was_v2_key(key, value).await?)
+    }
+
     async fn read_source<'w>(
         &self,
         write: &'w ClientWrite,
@@ -344,7 +349,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let current = content_of(entry.as_ref());
         let outcome = if current == *content {
             Outcome::Unnecessary
-        } else if entry.is_none() && self.accounts.is_v2_key(key).await? {
+        } else if entry.is_none() && self.is_v2_copy(key, content).await? {
             Outcome::V2Key
         } else if self.has_lapsed(write).await? {
             Outcome::Lapsed

@@ -61,6 +61,8 @@ pub trait AccountSync {
     async fn recheck(&self, is_switched: bool) -> Result<Comparison, Error>;
     /// Whether a key that only the target has is a copy from the source's v2 store.
     async fn is_v2_key(&self, key: &[u8]) -> Result<bool, Error>;
+    /// Whether such a key is a copy of one that the v2 store has recently deleted. This is slow.
+    async fn was_v2_key(&self, key: &[u8], value: &[u8]) -> Result<bool, Error>;
     /// Enables authentication at the target, if that was requested.
     async fn activate(&self) -> Result<(), Error>;
 }

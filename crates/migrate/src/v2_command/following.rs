@@ -18,7 +18,8 @@ use super::{
 };
 use crate::{
     v2_cluster::{
-        INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error, seconds_left,
+        HISTORY_LEN, INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error,
+        seconds_left,
     },
     v2_tree::{NodeDifference, Tree, TreeNode},
 };
@@ -33,8 +34,6 @@ const COMPARISON_SHARE: u32 = 20;
 const RISE_MAX: u64 = 200_000;
 /// How many seconds later than the original a copy can expire.
 const LATE_TTL: i64 = 2;
-/// The number of changes that etcd keeps for watches.
-const HISTORY_LEN: u64 = 1000;
 /// How many of the target's last indexes are searched for a visible change. Each takes a second.
 const SILENT_INDEXES_MAX: u64 = 5;
 /// How often the update of a directory is sent to a healthy cluster.

@@ -202,7 +202,6 @@ fn both_migrations_can_run_together() {
     let _migration = clusters.migrate("").in_sync();
     let _copying = new.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
     new.wait_for("get /app/v2", "copied");
-    // `migrate` recognizes the copy only while the v2 store has the key; see docs/known-issues.md.
     new.ok("put later merged");
     old.wait_for("get later", "merged");
     v2.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
@@ -211,6 +210,23 @@ fn both_migrations_can_run_together() {
     clusters.migrate("--switch").exits(0, &[]);
     assert_eq!(old.ok("get / --prefix"), "/app/v3\nkept\n");
     assert_eq!(new.ok("get /app/ --prefix"), "/app/v3\nkept\n");
+}
+
+#[test]
+fn a_copy_of_a_deleted_v2_key_does_not_become_a_v3_key() {
+    let clusters = start_with_v2();
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let mut v2 = Client::new(clusters.etcd.endpoint().parse().unwrap());
+    old.ok("put /v3 kept");
+    drop(clusters.migrate("").in_sync());
+    v2.put("/app/brief", &[("value", "copied")]).unwrap();
+    let copying = new.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
+    new.wait_for("get /app/brief", "copied");
+    new.wait_for("get / --prefix", "_callboard");
+    drop(copying);
+    v2.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
+    clusters.migrate("--switch").exits(0, &[]);
+    assert_eq!(old.ok("get /app/ --prefix") + &new.ok("get /app/ --prefix"), "");
 }
 
 #[test]

@@ -270,6 +270,10 @@ impl AccountSync for ProcessState {
         Ok(comparison)
     }
 
+    async fn was_v2_key(&self, _: &[u8], _: &[u8]) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     async fn is_v2_key(&self, key: &[u8]) -> Result<bool, Error> {
         Ok(!self.options.is_reverse && key.starts_with(b"v2"))
     }
