@@ -61,7 +61,14 @@ fn pruning_keeps_the_keys_of_skipped_entries() {
     for (target, name) in [("..", "db"), ("nothing", "dangling")] {
         std::os::unix::fs::symlink(target, dir.join(name)).unwrap();
     }
-    assert_eq!(run(&server, &["apply", "config", "/app/", "--prune"]).status, 0);
+    run(&server, &["put", "/leased", "1", "--ttl=600"]);
+    let dump = run(&server, &["get", "/", "--prefix", "-w", "json"]).stdout;
+    std::fs::write(server.dir().join("dump.json"), dump).unwrap();
+    for source in ["config", "dump.json"] {
+        let output = run(&server, &["apply", source, "/app/"]);
+        assert!(output.status == 3 && output.stderr.contains("--allow-skipped"), "{output:?}");
+    }
+    assert_eq!(run(&server, &["apply", "config", "/app/", "--prune", "--allow-skipped"]).status, 0);
     let keys = run(&server, &["get", "--prefix", "/app/", "--keys-only"]).stdout;
     assert_eq!(
         keys.split_whitespace().collect::<Vec<_>>(),

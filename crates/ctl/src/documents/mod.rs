@@ -82,6 +82,8 @@ pub struct Document {
     pub folders: Vec<Bytes>,
     /// The keys of directory entries that could not be read, such as links to directories.
     pub skipped: Vec<Bytes>,
+    /// The number of keys in a dump that are left out, because they have a lease.
+    pub leased: usize,
     /// Whether the document is a dump from another tool, whose names are full keys.
     pub is_dump: bool,
 }

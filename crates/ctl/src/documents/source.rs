@@ -6,7 +6,7 @@ use std::{
     io::{self, Read as _},
     mem,
     num::NonZeroUsize,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
@@ -27,6 +27,24 @@ pub struct SourceOptions {
     /// 1,3, later documents override earlier ones
     #[arg(long = "document", value_name = "N", value_delimiter = ',')]
     documents: Vec<NonZeroUsize>,
+    /// Leave out the entries of a directory that represent no key, and the leased keys of a dump
+    #[arg(long)]
+    allow_skipped: bool,
+}
+
+impl SourceOptions {
+    /// Reports the parts of a source that cannot be used, and fails unless that is accepted.
+    fn skip(&self, context: &Context, parts: &[String]) -> Result<(), CommandError> {
+        if !self.allow_skipped && !parts.is_empty() {
+            let lines: Vec<_> = parts.iter().map(|part| format!("cannot use {part}")).collect();
+            return Err(CommandError::input(lines.join("\n"))
+                .with_hint("nothing was written; --allow-skipped uses the rest"));
+        }
+        for part in parts {
+            context.note(format_args!("skipped {part}"));
+        }
+        Ok(())
+    }
 }
 
 /// Returns the source and the folder, swapped if they were clearly given in the opposite order. Fails
@@ -107,7 +125,7 @@ pub fn load(
         return Err(CommandError::arguments("--document applies only to YAML"));
     }
     if format == Some(DocumentFormat::Files) {
-        return load_directory(context, path);
+        return load_directory(context, path, options);
     }
     let mut bytes = Vec::new();
     if is_stdin(path) {
@@ -121,19 +139,25 @@ pub fn load(
     for warning in warnings {
         context.note(warning.describe(&name));
     }
+    if document.leased > 0 {
+        options.skip(context, &[format!("keys that have a lease: {}", document.leased)])?;
+    }
     if document.is_dump && !folder.is_empty() {
         make_relative(context, &mut document, folder)?;
     }
     Ok(document)
 }
 
-fn load_directory(context: &Context, path: &Path) -> Result<Document, CommandError> {
+fn load_directory(
+    context: &Context,
+    path: &Path,
+    options: &SourceOptions,
+) -> Result<Document, CommandError> {
     let mut ignored = Vec::new();
     let document =
         files::read(path, &mut ignored).map_err(|error| CommandError::input(error.to_string()))?;
-    for path in ignored {
-        context.note(format_args!("skipped {}: it does not represent a key", path.display()));
-    }
+    let describe = |path: &PathBuf| format!("{}: it does not represent a key", path.display());
+    options.skip(context, &ignored.iter().map(describe).collect::<Vec<_>>())?;
     Ok(document)
 }
 

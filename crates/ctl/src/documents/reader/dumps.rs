@@ -15,10 +15,11 @@ pub fn read(root: &Node, problems: &mut Problems<'_>) -> Option<Document> {
     let cluster_id = root.field("header").and_then(|header| header.field("cluster_id"));
     let v2_nodes =
         root.field("action").and(root.field("node")).and_then(|node| node.field("nodes"));
+    let mut leased = 0;
     let entries = match (root, cluster_id, root.field("kvs")) {
-        (_, Some(_), Some(Node::List(items))) => read_etcd(root, items, problems),
+        (_, Some(_), Some(Node::List(items))) => read_etcd(root, items, &mut leased, problems),
         // An export has a string here.
-        (_, Some(Node::Literal(_)), None) => read_etcd(root, &[], problems),
+        (_, Some(Node::Literal(_)), None) => read_etcd(root, &[], &mut leased, problems),
         (Node::List(items), ..) if is_consul_dump(items) => read_consul(items, problems),
         _ if matches!(v2_nodes, Some(Node::List(_))) => {
             problems.file_error("this is a response of etcd's v2 API; use `callboard migrate-v2`");
@@ -26,12 +27,18 @@ pub fn read(root: &Node, problems: &mut Problems<'_>) -> Option<Document> {
         }
         _ => return None,
     };
-    Some(Document { entries: entries.into_iter().collect(), is_dump: true, ..Document::default() })
+    Some(Document {
+        entries: entries.into_iter().collect(),
+        leased,
+        is_dump: true,
+        ..Document::default()
+    })
 }
 
 fn read_etcd(
     root: &Node,
     items: &[Rc<Node>],
+    leased: &mut usize,
     problems: &mut Problems<'_>,
 ) -> BTreeMap<Bytes, Bytes> {
     // Empty values are omitted, so importing such a dump could erase every value.
@@ -41,20 +48,17 @@ fn read_etcd(
     if is_set(root, "more") {
         problems.file_error("this etcdctl dump is incomplete; create it without --limit");
     }
-    let (mut entries, mut leased) = (BTreeMap::new(), 0);
+    let mut entries = BTreeMap::new();
     for item in items {
         if is_set(item, "lease") {
-            leased += 1;
+            // Without its lease, a lock or a service instance would never expire.
+            *leased += 1;
         } else if item.field("key").is_some() {
             entries.insert(decode(item, "key", problems), decode(item, "value", problems));
         } else {
             problems.file_error("an entry of this etcdctl dump has no key");
             break;
         }
-    }
-    if leased > 0 {
-        // Without its lease, a lock or a service instance would never expire.
-        problems.file_warning(format_args!("skipped keys that have a lease: {leased}"));
     }
     entries
 }

@@ -250,7 +250,7 @@ fn dumps_of_other_tools_are_recognized() {
     check(
         None,
         &[
-            (&etcd(kvs), "a=1|b=|warning: skipped keys that have a lease: 1"),
+            (&etcd(kvs), "a=1|b="),
             (&etcd(""), ""),
             (&etcd(r#","kvs":[{"key":"YQ=="}]"#), "error: this etcdctl dump has no values…"),
             (&etcd(&format!("{kvs},\"more\":true")), "error: this etcdctl dump is incomplete…"),
