@@ -56,6 +56,7 @@ pub(super) struct VerifyArgs {
   callboard backup restore --from /mnt/backup --revision 4200 --data-dir /var/lib/callboard \\
     --name n1 --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   callboard backup restore --from /mnt/backup --time 10m --only /app/")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     pub(super) source: SourceArgs,
@@ -80,6 +81,9 @@ pub(super) struct RestoreArgs {
     /// With --only, show the differences without applying them
     #[arg(long, conflicts_with = "data_dir")]
     pub(super) dry_run: bool,
+    /// With --only, leave out the keys that were permanent, but now have a lease or a TTL
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(super) ignore_expiry: bool,
     /// Accept an earlier state if the backup does not reach the restore point
     #[arg(long)]
     pub(super) accept_earlier: bool,

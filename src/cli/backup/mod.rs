@@ -272,6 +272,7 @@ fn restore_prefix(
     let options = PrefixOptions {
         dry_run: args.dry_run,
         yes: args.yes,
+        ignore_expiry: args.ignore_expiry,
         unconfirmed_earlier: unconfirmed.is_some(),
         until: unconfirmed.and_then(|warning| warning.after_end),
         backup_cluster: cluster,

@@ -66,6 +66,9 @@ pub struct PrefixOptions {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     pub yes: bool,
+    /// Leave out the keys that were permanent, but now have a lease or a TTL
+    #[arg(long)]
+    pub ignore_expiry: bool,
     /// The contents may predate the requested restore point, and the user has not accepted that
     #[arg(long)]
     pub unconfirmed_earlier: bool,
@@ -110,7 +113,7 @@ async fn apply_differences(
     contents: &PrefixContents,
     options: &PrefixOptions,
 ) -> Result<bool, CommandError> {
-    let changes = plan_keys(context, contents).await?;
+    let changes = plan_keys(context, contents, options).await?;
     let directories = Directories::new(context).await?;
     let missing = directories.missing(&contents.directories).await?;
     let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
@@ -178,6 +181,7 @@ async fn apply_differences(
 async fn plan_keys(
     context: &Context,
     contents: &PrefixContents,
+    options: &PrefixOptions,
 ) -> Result<Vec<PlannedChange>, CommandError> {
     let entries =
         contents.keys.iter().map(|restored| (restored.key.clone(), restored.value.clone()));
@@ -188,6 +192,13 @@ async fn plan_keys(
         change.before.as_ref().is_none_or(|key| !lifetimes.of(&key.key, key.lease).expires())
     });
     if let skipped @ 1.. = planned - changes.len() {
+        if !options.ignore_expiry {
+            let message =
+                format!("nothing was restored: keys that now have a lease or a TTL: {skipped}");
+            return Err(
+                CommandError::failure(message).with_hint("--ignore-expiry restores the other keys")
+            );
+        }
         context.note(format_args!("skipping keys that now have a lease or a TTL: {skipped}"));
     }
     let restored = contents.keys.iter().map(|restored| &restored.key);

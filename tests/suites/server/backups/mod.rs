@@ -353,7 +353,10 @@ fn restoring_a_prefix_makes_no_expiring_key_permanent() {
     v2("PUT", "live?value=new&ttl=600");
     wait_for(&target, &[], 10);
     let args = ["restore", "--from", &target, "--revision", "6", "--only", "/app", "--"];
-    let said = succeed(&[&args[..], &["--endpoints", &endpoint, "--yes"]].concat());
+    let args = [&args[..], &["--endpoints", &endpoint, "--yes"]].concat();
+    let output = backup(&args, &[]);
+    assert!(!output.status.success() && text(&output).contains("--ignore-expiry"), "{output:?}");
+    let said = succeed(&[&["restore", "--ignore-expiry"], &args[1..]].concat());
     assert!(said.contains("had a lease or a TTL: 2"), "{said}");
     assert_eq!([get(&server, "app/plain"), get(&server, "app/live")], ["old", "new"]);
     for path in ["/kv/app/ttl", "/kv/app/dir/a"] {
