@@ -1,9 +1,11 @@
 //! `history`, `diff`, `revert` and `edit`.
 
-use test_support::server::Server;
+use std::process::Command;
+
+use test_support::{etcd, process::free_addr, server::Server};
 
 use crate::{
-    harness::{check_session, command, output_of, run},
+    harness::{check_session, command, output_of, run, wait_for_output},
     running::{self, wrapped},
 };
 
@@ -100,4 +102,20 @@ fn a_local_time_requires_a_known_time_zone() {
             output_of(command(&server, &["diff", "/", "--rev", time]).env("TZ", zone), b"");
         assert_eq!(output.stderr.contains("TZ is unknown"), is_rejected, "{time}: {output:?}");
     }
+}
+
+#[test]
+fn history_fails_behind_a_proxy_that_hides_its_end() {
+    let server = Server::start(&[]);
+    assert_eq!(run(&server, &["put", "/app/a", "1"]).status, 0);
+    let address = free_addr();
+    let mut proxy = Command::new(etcd::binary());
+    proxy
+        .args(["grpc-proxy", "start", "--endpoints", &server.endpoint()])
+        .current_dir(server.dir());
+    let _proxy = running::spawn(proxy.arg(format!("--listen-addr={address}")));
+    let endpoints = format!("--endpoints={address}");
+    wait_for_output(&server, &["get", "/app/a", "--print-value-only", &endpoints], "1\n");
+    let output = run(&server, &["history", "/app/", "--command-timeout=2s", &endpoints]);
+    assert!(output.status == 1 && output.stderr.contains("grpc-proxy"), "{output:?}");
 }

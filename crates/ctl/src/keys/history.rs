@@ -26,6 +26,8 @@ use crate::keys::{
 
 /// How long to wait for the first event from servers that do not report whether any exist.
 const QUIET_TIME: Duration = Duration::from_secs(2);
+/// How long a server may search its history without a response, unless a timeout is given.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The number of revisions that etcd sends in one batch of events.
 const ETCD_BATCH_REVISIONS: usize = 1000;
 /// The maximum interval between watch progress requests.
@@ -295,6 +297,7 @@ async fn read_events(
             ..WatchCreateRequest::default()
         },
     );
+    let silence_max = context.global.command_timeout.unwrap_or(SILENCE_MAX).max(QUIET_TIME);
     let mut last_response = Instant::now();
     let mut interval = Duration::from_millis(5);
     loop {
@@ -305,6 +308,10 @@ async fn read_events(
                 watcher.request_progress();
                 if !is_progress_exact && last_response.elapsed() > QUIET_TIME {
                     return Ok(None);
+                }
+                if last_response.elapsed() > silence_max {
+                    return Err(CommandError::failure(format!("the history has not arrived within {silence_max:?}"))
+                        .with_hint("etcd's grpc-proxy does not report its end; connect to a member, or raise --command-timeout"));
                 }
                 continue;
             }
