@@ -113,6 +113,7 @@ fn check_snapshots(snapshotter: &SnapshotterHandle) {
 fn needs_every_tick(published: &PublishedState) -> bool {
     let state = published.state.load();
     state.leases().next().is_some()
+        || state.trials().open().len() > 0
         || state.has_revisions_to_free()
         || published.memory.wanted_bytes.load(Ordering::Relaxed) > 0
         || published.memory.policy().is_near_limit

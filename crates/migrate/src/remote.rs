@@ -6,7 +6,7 @@ use bytes::Bytes;
 use callboard_client::rpc::{
     RpcError,
     api::{
-        callboardpb::RaiseRevisionRequest,
+        callboardpb::{ListTrialsRequest, RaiseRevisionRequest},
         etcdserverpb::{
             AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest,
             LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -262,6 +262,16 @@ impl contract::Cluster for Remote<'_> {
             Err(error) if error.code() == Some(Code::FailedPrecondition) => Ok(None),
             response => Ok(unless(Code::Unimplemented, response)?.map(|it| it.previous_revision)),
         }
+    }
+
+    async fn open_trial(&self) -> Result<Option<i64>, Error> {
+        if !self.cluster.is_callboard {
+            return Ok(None);
+        }
+        let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+        let request = ListTrialsRequest { key, range_end, ended_after: i64::MAX };
+        let listing = unless(Code::Unimplemented, self.cluster.call(request).await)?;
+        Ok(listing.and_then(|listing| listing.open.first().map(|trial| trial.revision)))
     }
 
     async fn compact(&self, revision: i64) -> Result<(), Error> {

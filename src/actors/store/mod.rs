@@ -198,6 +198,6 @@ pub struct CheckpointLeases {
 #[rtype(result = "()")]
 pub struct Tick {
     pub sent: Instant,
-    /// The ticks before this one that were not sent, because the Store had no work and no leases.
+    /// The ticks before this one that were not sent, because the Store had no work, leases or trials.
     pub skipped: u64,
 }

@@ -14,7 +14,7 @@ pub const LIMIT_MAX: i64 = 10_000;
 const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 25] = [
+pub const PARAMETER_NAMES: [&str; 26] = [
     "after",
     "before",
     "contains",

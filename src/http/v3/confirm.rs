@@ -66,9 +66,11 @@ impl RpcHandlers {
     }
 }
 
-type Parsed = (Option<Box<Confirmation>>, SmallVec<[KeyRange; 1]>, Revision);
+/// The statement of a call, the keys that it is about, and their revision.
+pub type Parsed = (Option<Box<Confirmation>>, SmallVec<[KeyRange; 1]>, Revision);
 
-fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
+/// Checks a call, and converts it.
+pub fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {
     let process = (request.process != 0).then(|| process_status(&request));
     let ConfirmRequest { watcher, ranges, revision, rejected, .. } = request;
     let invalid = |text: String| RpcError::with_text(Code::InvalidArgument, text);

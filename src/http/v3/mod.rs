@@ -23,7 +23,7 @@ mod check;
 mod cluster;
 mod cluster_version;
 pub mod codec;
-mod confirm;
+pub mod confirm;
 mod contender;
 mod convert;
 mod election;

@@ -15,7 +15,7 @@ use callboard_client::{
         request_op::Request,
     },
 };
-use callboard_common::cluster::Metrics;
+use callboard_common::cluster::{CLUSTER_VERSION_METRIC, Metrics};
 
 use super::procedure::Faults;
 use crate::{
@@ -123,6 +123,17 @@ pub(super) fn read_metrics(dir: &ClusterDir, endpoints: &[String]) -> Vec<(Strin
         .zip(pages)
         .filter_map(|(url, page)| Some((url.clone(), Metrics::parse(&page.ok()?))))
         .collect()
+}
+
+/// Returns the cluster version that all `endpoints` support, if the cluster is not at it yet.
+pub(super) fn available_cluster_version(dir: &ClusterDir, endpoints: &[String]) -> Option<String> {
+    let all = read_metrics(dir, endpoints);
+    let latest = all.first()?.1.info(CLUSTER_VERSION_METRIC, "latest")?;
+    let is_behind = |(_, metrics): &(String, Metrics)| {
+        metrics.info(CLUSTER_VERSION_METRIC, "latest") == Some(latest)
+            && metrics.info(CLUSTER_VERSION_METRIC, "version") != Some(latest)
+    };
+    all.iter().all(is_behind).then(|| latest.to_owned())
 }
 
 /// Describes a failure of the backup that a voter among `endpoints` reports.

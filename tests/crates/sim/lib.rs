@@ -5,7 +5,8 @@
 //! messages, and `replies` waits for their responses. Their environment consists of `network`,
 //! `connections`, `clients`, `readers`, `watchers`, `streams`, `operator`, `faults`, `bootstrap`
 //! and `older_disk`. `ledger` is the reference for the `invariants`. `refounding` is a second, smaller
-//! world for clusters with two histories, and `adoption` a third for a switch from etcd.
+//! world for clusters with two histories, `adoption` a third for a switch from etcd, and
+//! `deployments` a fourth for jobs and the instances that apply their changes.
 //! See docs/internals/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
@@ -17,6 +18,7 @@ pub mod client_operations;
 pub mod clients;
 mod clones;
 mod connections;
+pub mod deployments;
 mod disk;
 mod end;
 mod faults;

@@ -4,7 +4,7 @@
 use callboard_sim::invariants::Invariant;
 use callboard_sim::plan::{Change, Fault, Plan, Planned};
 use callboard_sim::settings::{Options, Planted, SECOND, Settings};
-use callboard_sim::{adoption, generated, readers, runner};
+use callboard_sim::{adoption, deployments, generated, readers, runner};
 use test_support::matrix::few_or_all;
 
 const THREADS: usize = 2;
@@ -172,4 +172,14 @@ fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
     let planted = |seed| adoption::Scenario { ignores_logs: true, ..scenario(seed) };
     let is_found = (0..SEEDS).any(|seed| adoption::run(planted(seed), &mut stats).is_err());
     assert!(is_found, "ignoring the logs breaks no invariant");
+}
+
+#[test]
+fn deployments_keep_their_promises_under_faults() {
+    let (seeds, mut stats) = (seeds(few_or_all(200, 10_000)), deployments::Stats::default());
+    let failures: Vec<_> =
+        (0..seeds).filter_map(|seed| deployments::run(seed, &mut stats).err()).take(10).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    let endings = [stats.accepted, stats.rejected, stats.replaced, stats.expired];
+    assert!(endings.iter().all(|count| *count > seeds / 20), "too rare: {stats:?}");
 }

@@ -2,7 +2,7 @@
 
 mod checker;
 
-use callboard_sim::{adoption, runner};
+use callboard_sim::{adoption, deployments, runner};
 
 const SEEDS: u64 = 6;
 
@@ -14,6 +14,7 @@ fn the_first_seeds_break_no_invariant() {
     for seed in 0..SEEDS {
         let scenario = adoption::Scenario { seed, ..<_>::default() };
         assert_eq!(adoption::run(scenario, &mut <_>::default()), Ok(()), "seed {seed}");
+        assert_eq!(deployments::run(seed, &mut <_>::default()), Ok(()));
     }
 }
 

@@ -62,7 +62,8 @@ function namesByRevision(rejections) {
   return names;
 }
 
-function describe({ total, behind, watchers, named, unavailable }, rejections, isFolder) {
+function describe(report, rejections, isFolder) {
+  const { total, behind, watchers, named, unavailable, trials = [] } = report;
   const names = watchers.filter((watcher) => watcher.behind).map(({ address }) => address);
   const more = behind > names.length ? ", …" : "";
   const missing = unavailable.map(({ member }) => displayText(member)).join(", ");
@@ -80,7 +81,14 @@ function describe({ total, behind, watchers, named, unavailable }, rejections, i
     named?.watchers.length > 0 && describeNamed(named, rejections),
     missing && h("span", { class: "warning" }, ` (no report from ${missing})`),
     describeRevisions(rejections, isFolder),
+    trials.map(describeTrial),
   ];
+}
+
+function describeTrial({ revision, user }) {
+  const author = user ? ` by ${displayText(user)}` : "";
+  const text = `Revision ${revision}${author} is on trial, and is reverted unless its job accepts it`;
+  return [". ", h("span", { class: "warning" }, text)];
 }
 
 function describeNamed(named, rejections) {

@@ -29,7 +29,8 @@ pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 pub const MIGRATION_ALARM_MEMBERS: [u64; 3] =
     [0x63_616c_6c62_6f60, 0x63_616c_6c62_6f61, 0x63_616c_6c62_6f62];
 
-const CLUSTER_VERSION_METRIC: &str = "callboard_cluster_version_info";
+/// The metric with the cluster version, and the latest one that the member supports.
+pub const CLUSTER_VERSION_METRIC: &str = "callboard_cluster_version_info";
 const UNKNOWN_BACKUP: &str =
     "age of the backup: no responding member reports it. Use `callboard backup list`";
 

@@ -1,6 +1,6 @@
 //! `callboard history`: lists recent changes to a key or folder.
 
-use std::{ffi::OsString, fmt::Write as _};
+use std::{collections::BTreeSet, ffi::OsString, fmt::Write as _};
 
 use callboard_client::{
     context::Context,
@@ -22,7 +22,11 @@ use crate::keys::{
     kept::{ChangeLog, TRACK_HINT, revision_of},
     revision_times,
     transactions::read_keys,
+    undone::UndoneTrials,
 };
+
+/// Marks a change with which the cluster has undone a deployment.
+const REVERT_MARK: &str = "automatic revert";
 
 /// List recent changes to a key or folder
 #[derive(clap::Args, Debug)]
@@ -34,7 +38,7 @@ Examples:
 
 The history is available back to the last compaction. `callboard track` keeps it longer, and records
 the users. Into a pipe, each line has these fields, separated by tabs: revision, kind, key, value, time
-and user.")]
+and user. If the cluster has undone a failed deployment, `automatic revert` follows.")]
 pub struct HistoryArgs {
     /// The key or folder
     name: OsString,
@@ -62,10 +66,12 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     if context.output.format != Format::Json && !log.has_details {
         revision_times::add_times(context, &mut log.changes).await;
     }
+    let oldest = log.changes.last().map_or(i64::MAX, revision_of);
+    let reverts = UndoneTrials::list(context, &target, oldest - 1).await?.automatic_reverts();
     if args.patch {
-        print_patches(context, &log).await?;
+        print_patches(context, &log, &reverts).await?;
     } else {
-        context.print(&ChangeList { is_folder: target.is_folder, is_complete, log })?;
+        context.print(&ChangeList { is_folder: target.is_folder, is_complete, log, reverts })?;
     }
     if !is_complete {
         context.note("older changes are not shown; --limit 0 lists all");
@@ -101,7 +107,11 @@ fn universal_time(change: &KeyChange) -> String {
     time_of(change).map(|time| format!("{time:.6}")).unwrap_or_default()
 }
 
-async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), CommandError> {
+async fn print_patches(
+    context: &Context,
+    log: &ChangeLog,
+    reverts: &BTreeSet<i64>,
+) -> Result<(), CommandError> {
     let digits = fraction_digits(&log.changes);
     for change in &log.changes {
         let mut text = context.output.text();
@@ -112,7 +122,8 @@ async fn print_patches(context: &Context, log: &ChangeLog) -> Result<(), Command
         let time =
             if is_human_readable { local_time(change, digits) } else { universal_time(change) };
         let user = text.compact(change.user.as_bytes());
-        for detail in [time, user].iter().filter(|detail| !detail.is_empty()) {
+        let mark = if reverts.contains(&revision) { REVERT_MARK } else { "" };
+        for detail in [&time, &user, mark].iter().filter(|detail| !detail.is_empty()) {
             _ = write!(text, "  {detail}");
         }
         text.line("");
@@ -141,6 +152,8 @@ struct ChangeList {
     is_folder: bool,
     is_complete: bool,
     log: ChangeLog,
+    /// The revisions of the automatic reverts.
+    reverts: BTreeSet<i64>,
 }
 
 /// A change as JSON: etcd's event, and what is known beyond it.
@@ -152,6 +165,8 @@ struct ChangeJson<'a> {
     time: Option<String>,
     #[serde(skip_serializing_if = "str::is_empty")]
     user: &'a str,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    automatic_revert: bool,
 }
 
 fn kind(change: &KeyChange) -> &'static str {
@@ -171,6 +186,9 @@ impl Report for ChangeList {
             let value = if change.deleted { String::new() } else { text.compact(&key_value.value) };
             let user = text.compact(change.user.as_bytes());
             _ = write!(text, "\t{value}\t{}\t{user}", universal_time(change));
+            if self.reverts.contains(&revision_of(change)) {
+                _ = write!(text, "\t{REVERT_MARK}");
+            }
             text.data_line(b"");
         }
     }
@@ -201,7 +219,12 @@ impl Report for ChangeList {
                 _ = write!(text, "{:1$}", "", key_width - text.width(&key));
             }
             let used = revision_width + time_width + user_width + 11 + key_width;
-            let left = width.saturating_sub(used).max(20);
+            let mark = if self.reverts.contains(&revision) {
+                format!("  ({REVERT_MARK})")
+            } else {
+                String::new()
+            };
+            let left = width.saturating_sub(used + mark.len()).max(20);
             let value = text.compact(&change.kv.clone().unwrap_or_default().value);
             if value.chars().count() > left {
                 _ = text.write_str(&value.chars().take(left - 1).collect::<String>());
@@ -209,6 +232,7 @@ impl Report for ChangeList {
             } else {
                 _ = text.write_str(&value);
             }
+            _ = text.write_str(&mark);
             text.data_line(b"");
         }
         if !self.is_complete {
@@ -230,6 +254,7 @@ impl Report for ChangeList {
                 event: Event { r#type: kind.into(), kv: change.kv.clone(), prev_kv: None },
                 time: time_of(change).filter(|_| self.log.has_details).map(|it| format!("{it:.6}")),
                 user: &change.user,
+                automatic_revert: self.reverts.contains(&revision_of(change)),
             }
         });
         to_json(&changes.collect::<Vec<_>>())

@@ -16,6 +16,7 @@ use crate::keys::{
     history_points::{self, HistoryPoint},
     last_change,
     reversal::{Reversal, Scope},
+    undone::UndoneTrials,
     writer::OnConflict,
 };
 
@@ -45,6 +46,9 @@ pub struct RevertArgs {
     /// neither deleted nor recreated
     #[arg(long)]
     ignore_expiry: bool,
+    /// Revert although that brings back a change whose deployment has failed
+    #[arg(long)]
+    restore_failed: bool,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -101,6 +105,18 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
             .with_hint("nothing was changed; --ignore-expiry accepts that"));
     }
     reversal.expiry_conflicts.iter().for_each(|conflict| context.note(conflict));
+    let undone = UndoneTrials::list(context, &target, revision).await?;
+    if let Some((failed, undone)) = undone.brought_back(revision, &reversal.differences) {
+        let message = format!(
+            "this brings back revision {failed}, whose deployment has failed and was undone in \
+             revision {undone}"
+        );
+        if !args.restore_failed {
+            return Err(CommandError::failure(message)
+                .with_hint("nothing was changed; choose another --to, or pass --restore-failed"));
+        }
+        context.note(message);
+    }
     let mut written = None;
     if changes.is_empty() {
         let subject = if reversal.is_partial { "the rest of " } else { "" };

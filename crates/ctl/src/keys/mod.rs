@@ -24,6 +24,7 @@ pub mod revision_times;
 pub(crate) mod source;
 pub mod stale;
 pub(crate) mod transactions;
+pub(crate) mod undone;
 pub(crate) mod version;
 pub(crate) mod watcher;
 pub(crate) mod write_limits;

@@ -272,7 +272,8 @@ impl<'a> KeySource<'a> {
         let is_cache_newer = |cache: &CacheFile| cache.is_newer_than(&reader.record);
         let message = if self.is_denied {
             "after a denial, only a member with a leader can grant access again"
-        } else if self.phase != Phase::Connected && self.cache.as_ref().is_some_and(is_cache_newer) {
+        } else if self.phase != Phase::Connected && self.cache.as_ref().is_some_and(is_cache_newer)
+        {
             "the member's copy is older than the cache"
         } else {
             return Ok(());

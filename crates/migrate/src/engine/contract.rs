@@ -211,6 +211,9 @@ pub trait Cluster {
     /// the cluster cannot do this. A revision of 0 only finds that out.
     async fn raise_revision(&self, revision: i64) -> Result<Option<i64>, Error>;
 
+    /// Returns the revision of a deployment that is on trial, if there is one.
+    async fn open_trial(&self) -> Result<Option<i64>, Error>;
+
     /// Compacts the history, unless it already is.
     async fn compact(&self, revision: i64) -> Result<(), Error>;
 

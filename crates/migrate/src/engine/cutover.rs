@@ -55,6 +55,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 
     /// Compares the clusters at the position, and fails if clients would lose or gain anything.
     async fn compare(&self, cursor: &Cursor) -> Result<(), Error> {
+        self.check_no_trial().await?;
         self.waiting_for.set("the comparison of all keys");
         let (unmerged, _) = self.client_writes(cursor).await?;
         let mut has_difference = false;
@@ -141,6 +142,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     /// Completes a cutover whose target has caught up with the blocked source.
     async fn finish(&self, cursor: &mut Cursor, merged_at: i64) -> Result<bool, Error> {
         let (source, target) = (self.source.identity(), &self.target.identity().name);
+        self.check_no_trial().await?;
         self.accounts.copy(false).await?;
         self.align(cursor).await?;
         self.check_target().await?;
@@ -219,6 +221,20 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.waiting_for.set("all leases to be renewed");
         let ids = self.leases.sync(cursor.revision, true).await?;
         Ok(ids.into_iter().all(|id| self.leases.is_renewed_since(id, merged_at)))
+    }
+
+    /// Fails while a deployment is on trial, because the other cluster could not revert it.
+    async fn check_no_trial(&self) -> Result<(), Error> {
+        for cluster in [self.source, self.target] {
+            if let Some(revision) = cluster.open_trial().await? {
+                return Err(Error::Failed(format!(
+                    "cannot switch: the deployment of revision {revision} is on trial in {}\n\
+                     wait for its job or cancel it, and then repeat this command",
+                    cluster.identity().name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless the target can take the clients' writes.

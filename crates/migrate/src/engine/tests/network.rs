@@ -449,6 +449,10 @@ impl Cluster for Connection<'_> {
         self.request(Some(format!("raise to {revision}")), raise).await
     }
 
+    async fn open_trial(&self) -> Result<Option<i64>, Error> {
+        Ok(None)
+    }
+
     async fn compact(&self, revision: i64) -> Result<(), Error> {
         let compact = |model: &mut Model, _| {
             model.compact(revision);
