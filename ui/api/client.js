@@ -38,16 +38,22 @@ export async function signIn(name, password) {
   }
 }
 
-/** Ends the session immediately, and then revokes its token. Throws an `ApiError` if that fails. */
+/**
+ * Ends the session immediately, and then revokes its token. Returns `false` if the cluster cannot
+ * revoke such a token, and throws an `ApiError` if the request fails.
+ */
 export async function signOut() {
   const { token } = currentSession();
   startSession({ prompt: { reason: "", name: "" } });
   const body = JSON.stringify({ token });
   try {
     // With `keepalive`, the request completes even if the user closes the tab.
-    await sendOnce("/v3/tokens/revoke", { method: "POST", body, token, keepalive: true });
+    const options = { method: "POST", body, token, keepalive: true };
+    const { revoked = false } = await (await sendOnce("/v3/tokens/revoke", options)).json();
+    return revoked;
   } catch (error) {
-    if (!TOKEN_ERROR.test(error.message)) throw error;
+    if (TOKEN_ERROR.test(error.message)) return true; // it has ended already
+    throw error;
   }
 }
 

@@ -99,7 +99,10 @@ async function confirmSignOut() {
   if (drafts.size > 0 && !(await confirmAction("Sign out?", warning, "Sign out", true))) return;
   drafts.clear();
   try {
-    await signOut();
+    const isRevoked = await signOut();
+    if (!isRevoked) {
+      notify("This cluster cannot revoke the token. It stays valid until it expires.");
+    }
   } catch (error) {
     const text = `The token was not revoked (${error.message}), and stays valid until it expires.`;
     notify(text, "error");

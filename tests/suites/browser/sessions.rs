@@ -1,6 +1,8 @@
 //! Tests that the page belongs to one user: the end of a session drops all data, and every view
 //! starts again after a sign-in.
 
+use std::fs;
+
 use serde_json::json;
 use test_support::{clock::poll, cluster::Cluster, http::Request, server::Server};
 
@@ -75,6 +77,25 @@ fn signing_out_revokes_the_token() {
     Network(&page).disconnect();
     page.click(button("Sign out"));
     page.wait_text("The token was not revoked");
+}
+
+#[test]
+fn a_signed_token_outlives_the_sign_out_but_not_its_ttl() {
+    let key = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&key, "a secret that all members share.").unwrap();
+    let tokens =
+        format!("--auth-token=jwt,sign-method=HS256,ttl=9s,priv-key={}", key.path().display());
+    let mut dashboard = Dashboard::of(Server::start(&["--bcrypt-cost=4", &tokens]));
+    dashboard.put("/secret/db", "first password");
+    dashboard.enable_authentication(&[]);
+    let page = Access::SignedIn.open(&dashboard.url("#/keys/secret/db"));
+    page.click(button("Sign out"));
+    page.wait_text("This cluster cannot revoke the token. It stays valid until it expires.");
+
+    sign_in(&page, ROOT);
+    page.wait_text("first password");
+    page.wait_text(EXPIRED);
+    assert!(!page.text().contains("first password"));
 }
 
 #[test]
