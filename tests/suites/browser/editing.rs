@@ -99,6 +99,8 @@ fn deleting_a_folder_spares_keys_that_arrive_meanwhile() {
     page.click(button("Delete"));
     page.wait_problem("status of 412");
     page.wait_text("Delete failed: the folder has changed");
+    let endpoints = format!("--endpoints=http://{}", dashboard.server.client_addr());
+    assert_eq!(page.text_of("#notices code"), format!("callboard del {endpoints} --prefix /app/"));
     assert!(dashboard.get("/app/a").is_some() && dashboard.get("/app/c").is_some());
     page.click(button("Delete folder…"));
     page.wait_text("Delete 3 keys in /app/?");

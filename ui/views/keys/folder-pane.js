@@ -91,12 +91,20 @@ export class FolderPane {
       const seen = await getJson(keyUrl(this.key, "folders&limit=1"), { signal });
       if (!(await this.confirmDeletion(seen.keys))) return;
       const result = await deleteFolder(this.key, seen.revision);
-      if (!result) throw new Error("the folder has changed. Review it and try again");
+      if (!result) return this.showChanged();
       // Nothing is left to delete if the request was repeated after a lost response.
       this.showDeleted(result.deleted, result.deleted > 0 ? result.revision - 1 : seen.revision);
     } catch (error) {
       if (error.name !== "AbortError") notify(formatError("Delete failed", error), "error");
     }
+  }
+
+  /** Reports that nothing was deleted. For a busy folder, every further attempt would fail too. */
+  showChanged() {
+    const command = callboardCommand("del", this.key, "--prefix");
+    const alternative = command && [" If it keeps changing, run: ", h("code", null, command)];
+    const text = "Delete failed: the folder has changed. Review it and try again.";
+    notify([text, alternative], "error");
   }
 
   /** Reports a deletion, with the command that goes back to the revision `before`. */
