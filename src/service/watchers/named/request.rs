@@ -83,8 +83,11 @@ impl NamedRequest {
             _ => Verdict::Pending,
         };
         let is_pending = state == Verdict::Pending;
-        let is_running = exit.is_none() && ended.is_none_or(|(_, ago)| ago < ABSENCE_MAX);
         let lock = process.and_then(|process| process.lock);
+        // One that is only cut off may yet get its turn, but a holder has lost the lock by then.
+        let may_wait = |kind| kind != AbsenceKind::Closed && lock == Some(LockState::Waiting);
+        let is_running =
+            exit.is_none() && ended.is_none_or(|(kind, ago)| ago < ABSENCE_MAX || may_wait(kind));
         let has_died_waiting = !is_running && lock == Some(LockState::Waiting);
         let mut watcher = NamedWatcher {
             name: confirmation.name.clone(),

@@ -31,6 +31,8 @@ struct Awaited {
     has_applied: bool,
     /// Whether it may have been running after the write, and so may have crashed on the change.
     has_met_change: bool,
+    /// Whether it was waiting for its lock, and so had not tried the change.
+    is_waiting: bool,
     /// Whether one of its processes has vanished since the write, and has been replaced.
     was_killed: bool,
     is_listed: bool,
@@ -41,13 +43,17 @@ impl Awaited {
         self.expires.is_some_and(|expires| now >= expires)
     }
 
+    fn may_have_crashed(&self) -> bool {
+        self.has_met_change && !self.is_waiting
+    }
+
     /// Judges the watcher. During a bake, a confirmation counts only while the watcher is there.
     fn standing(&self, now: Duration, bakes: bool) -> Standing {
         let is_away = self.last.absence.is_some() && self.last.state != Verdict::Applied;
         if self.has_applied && !(bakes && is_away && self.has_met_change) {
             Standing::Confirmed
         } else if self.is_gone(now) {
-            if self.has_met_change { Standing::Unconfirmed } else { Standing::Confirmed }
+            if self.may_have_crashed() { Standing::Unconfirmed } else { Standing::Confirmed }
         } else if self.expires.is_some() && (self.last.is_expected() || !self.has_met_change) {
             Standing::Paused
         } else {
@@ -127,6 +133,8 @@ impl Roster {
                     || known.is_some_and(|it| it.has_applied && is_remembered),
                 has_met_change: watcher.absent_seconds.is_none_or(is_after_write)
                     || known.is_some_and(|it| it.has_met_change),
+                is_waiting: watcher.lock == Some(LockState::Waiting)
+                    || known.is_some_and(|it| it.is_waiting && is_remembered),
                 was_killed: watcher.killed_seconds.is_some_and(is_after_write),
                 last: watcher.clone(),
                 is_listed: true,
@@ -165,7 +173,8 @@ impl Roster {
 
     /// Returns the watchers whose process has ended without notice since the write.
     pub fn crashed(&self, now: Duration) -> Vec<&NamedWatcher> {
-        let has_crashed = |it: &&Awaited| it.was_killed || (it.has_met_change && it.is_gone(now));
+        let has_crashed =
+            |it: &&Awaited| it.was_killed || (it.may_have_crashed() && it.is_gone(now));
         self.awaited.values().filter(has_crashed).map(|awaited| &awaited.last).collect()
     }
 

@@ -225,6 +225,14 @@ fn all_waits_for_those_that_have_not_left() {
                 "dies on the change",
                 &[(2, &closed(1), WAIT), (33, &closed(32), WAIT), (34, &closed(33), REVERT)],
             ),
+            (
+                "its host dies while it waits",
+                &[
+                    (20, "a=applied b=waiting,paused:10", WAIT),
+                    (189, "a=applied b=waiting,paused:179", WAIT),
+                    (190, "a=applied", "inspect"),
+                ],
+            ),
             ("dies after it", &[(2, "a=applied b=vanished,closed:1", "inspect")]),
             ("gone for long", &[(1, &closed(61), "inspect")]),
             ("gone just before", &[(7, &closed(9), WAIT), (8, &closed(10), "inspect")]),
