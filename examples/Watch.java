@@ -22,6 +22,9 @@ public class Watch {
   /** The last state that was received, and why it was not applied. */
   static String tag = "0", rejected = "";
   static Map<String, Value> values = Map.of();
+  /** The index of the server in use. */
+  static volatile int index;
+  static volatile boolean isLeaving;
 
   /** Handles a new state of the folder, or throws to reject it. The keys are percent-encoded. */
   static void update(Map<String, Value> old, Map<String, Value> now) throws Exception {
@@ -118,6 +121,7 @@ public class Watch {
     // At startup, old keys are better than none.
     if (tag.equals("0")) query += parameter("max_stale", setting("MAX_STALE", "24h"));
     if (!name.isEmpty()) query += parameter("watcher", name) + parameter("rejected", rejected);
+    if (!name.isEmpty() && isLeaving) query += "&stopped";
     // The login is taken out of the URL, which error messages can quote.
     var parts = Pattern.compile("(\\w+://|)(?:(.*)@)?(.*?)/?$").matcher(server).results().findFirst().get();
     var url = parts.group(1) + parts.group(3) + "/kv?" + query + parameter("tag", tag);
@@ -127,7 +131,7 @@ public class Watch {
     if (!login.isEmpty()) request.header("Authorization", "Basic " + encode(login));
     var pending = client.sendAsync(request.build(), HttpResponse.BodyHandlers.ofString());
     try {
-      var response = pending.get(40, TimeUnit.SECONDS); // the request's own timeout omits the body
+      var response = pending.get(isLeaving ? 2 : 40, TimeUnit.SECONDS); // the request's own timeout omits the body
       var isOld = response.statusCode() == 400 && response.body().startsWith("unknown parameter");
       return isOld && !name.isEmpty() ? poll(client, server, "") : response; // Callboard 0.7.0
     } finally {
@@ -166,12 +170,26 @@ public class Watch {
     }
   }
 
+  /** Says that a named watcher exits, so that deployments do not wait for it. */
+  static void leave(HttpClient client, String server) {
+    isLeaving = true;
+    try {
+      if (!NAME.isEmpty()) poll(client, server, NAME);
+    } catch (Exception error) {
+      System.err.println(Objects.requireNonNullElse(error.getCause(), error));
+    }
+  }
+
   public static void main(String[] args) throws Exception {
     var servers = (args.length > 0 ? args[0] : "http://127.0.0.1:2379").split(",(?=https?://)");
     prefix = args.length > 1 ? args[1] : "/app/";
     System.setOut(new PrintStream(System.out, true, UTF_8));
     var client = HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).sslContext(tlsContext()).build();
-    for (int index = 0; ; index = (index + 1) % servers.length) {
+    var main = Thread.currentThread();
+    Runtime.getRuntime().addShutdownHook(new Thread(() -> {
+      if (main.isAlive()) leave(client, servers[index]); // a crash must still fail a deployment
+    }));
+    for (; ; index = (index + 1) % servers.length) {
       try {
         follow(client, servers[index]);
       } catch (Exception error) {

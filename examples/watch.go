@@ -4,6 +4,7 @@
 package main
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -14,9 +15,11 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"os/signal"
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 	"unicode/utf8"
 )
@@ -26,6 +29,7 @@ var (
 	name          = setting("WATCHER", "")
 	tag, rejected = "0", "" // the last state that was received, and why it was not applied
 	values        = map[string]string{}
+	isLeaving     = false
 )
 
 // update handles a new state of the folder, or returns an error to reject it.
@@ -103,7 +107,7 @@ func newClient() (*http.Client, error) {
 }
 
 // poll waits until the folder differs from the tag. A name confirms or rejects that tag.
-func poll(client *http.Client, server, name string) (*http.Response, []byte, error) {
+func poll(ctx context.Context, client *http.Client, server, name string) (*http.Response, []byte, error) {
 	query := url.Values{"key": {prefix}}
 	if tag == "0" { // at startup, old keys are better than none
 		query.Set("max_stale", setting("MAX_STALE", "24h"))
@@ -113,11 +117,14 @@ func poll(client *http.Client, server, name string) (*http.Response, []byte, err
 		if rejected != "" {
 			query.Set("rejected", rejected)
 		}
+		if isLeaving {
+			query.Set("stopped", "true")
+		}
 	}
 	// The login is taken out of the URL, which error messages quote.
 	parts := regexp.MustCompile(`^(\w+://|)(?:(.*)@)?(.*?)/?$`).FindStringSubmatch(server)
 	path := "/kv?prefix&wait&timeout=30s&" + query.Encode() + "&tag=" + url.QueryEscape(tag)
-	request, err := http.NewRequest("GET", parts[1]+parts[3]+path, nil)
+	request, err := http.NewRequestWithContext(ctx, "GET", parts[1]+parts[3]+path, nil)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -133,20 +140,20 @@ func poll(client *http.Client, server, name string) (*http.Response, []byte, err
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if name != "" && response.StatusCode == 400 && strings.HasPrefix(string(body), "unknown parameter") {
-		return poll(client, server, "") // Callboard 0.7.0
+		return poll(ctx, client, server, "") // Callboard 0.7.0
 	}
 	return response, body, err
 }
 
 // follow passes each state of the folder to update, until the server fails.
-func follow(server string) error {
+func follow(ctx context.Context, server string) error {
 	client, err := newClient()
 	if err != nil {
 		return err
 	}
 	defer client.CloseIdleConnections()
 	for {
-		response, body, err := poll(client, server, name)
+		response, body, err := poll(ctx, client, server, name)
 		if err != nil {
 			return err
 		} else if response.StatusCode == 204 {
@@ -180,10 +187,27 @@ func follow(server string) error {
 	}
 }
 
+// leave says that a named watcher exits, so that deployments do not wait for it.
+func leave(server string) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	isLeaving = true
+	if client, err := newClient(); err == nil && name != "" {
+		_, _, _ = poll(ctx, client, server, name)
+	}
+}
+
 func main() {
 	servers := strings.Split(regexp.MustCompile(`,(https?://)`).ReplaceAllString(urls, "\n$1"), "\n")
-	for index := 0; ; index++ {
-		fmt.Fprintf(os.Stderr, "%v; retrying\n", follow(servers[index%len(servers)]))
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
+	for index := 0; ; index = (index + 1) % len(servers) {
+		err := follow(ctx, servers[index])
+		if ctx.Err() != nil {
+			leave(servers[index])
+			return
+		}
+		fmt.Fprintf(os.Stderr, "%v; retrying\n", err)
 		time.Sleep(time.Second)
 	}
 }

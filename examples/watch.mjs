@@ -61,6 +61,14 @@ function poll(tag, rejected) {
   });
 }
 
+// Says that a named watcher exits, so that deployments do not wait for it.
+async function leave() {
+  const request = get(`${folder}&tag=0&watcher=${encodeURIComponent(name)}&stopped`);
+  await Promise.race([request.catch(() => {}), sleep(2000)]);
+  process.exit();
+}
+if (name) process.once("SIGINT", leave).once("SIGTERM", leave);
+
 let [tag, rejected, known] = ['"0"', "", new Map()];
 while (true) {
   try {

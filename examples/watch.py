@@ -10,14 +10,16 @@ import ssl
 import sys
 import time
 from base64 import b64encode
+from contextlib import suppress
 from http.client import HTTPException
-from itertools import cycle
 from os import getenv
+from signal import SIGINT, SIGTERM, signal
 from urllib.error import HTTPError
 from urllib.parse import unquote, urlencode
 from urllib.request import Request, urlopen
 
-servers = sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:2379"
+urls = sys.argv[1] if len(sys.argv) > 1 else "http://127.0.0.1:2379"
+servers = re.split(r",(?=https?://)", urls)  # the first one is in use
 prefix = sys.argv[2] if len(sys.argv) > 2 else "/app/"
 name = getenv("CALLBOARD_WATCHER")
 
@@ -49,7 +51,7 @@ def tls_context():
     return tls
 
 
-def get(server, tls, query, headers):
+def get(server, tls, query, headers, timeout=40):
     # The login is taken out of the URL, which error messages can quote.
     scheme, login, address = re.match(r"(\w+://|)(?:(.*)@)?(.*)", server).groups("")
     variables = filter(None, [getenv("CALLBOARD_USER"), getenv("CALLBOARD_PASSWORD")])
@@ -58,7 +60,7 @@ def get(server, tls, query, headers):
     if login:
         request.add_unredirected_header("Authorization", b"Basic " + b64encode(login.encode()))
     try:
-        response = urlopen(request, timeout=40, context=tls)
+        response = urlopen(request, timeout=timeout, context=tls)
     except HTTPError as error:
         response = error
     return response.code, response.headers, response.read()
@@ -78,14 +80,22 @@ def poll(server, tls, tag, rejected):
     return status, headers, body
 
 
+def leave(*_):
+    """Says that a named watcher exits, so that deployments do not wait for it."""
+    query = {"key": prefix, "prefix": 1, "wait": 1, "tag": 0, "watcher": name, "stopped": 1}
+    with suppress(OSError, HTTPException, ValueError):
+        get(servers[0], tls_context(), query, {}, timeout=2)
+    sys.exit()
+
+
 def watch():
     """Passes each state of the folder to `update`, and moves to the next server after an error."""
     tag, rejected, values = '"0"', None, {}
-    for server in cycle(re.split(r",(?=https?://)", servers)):
+    while True:
         try:
             tls = tls_context()
             while True:
-                status, headers, body = poll(server, tls, tag, rejected)
+                status, headers, body = poll(servers[0], tls, tag, rejected)
                 if status in (204, 304):
                     continue
                 if status != 200:
@@ -105,8 +115,12 @@ def watch():
                     print(f"{rejected}; keeping the previous keys", file=sys.stderr)
         except (OSError, HTTPException, ValueError, KeyError) as error:
             print(f"{error}; retrying", file=sys.stderr)
+            servers.append(servers.pop(0))
             time.sleep(1)
 
 
 sys.stdout.reconfigure(encoding="utf-8", line_buffering=True)
+if name:
+    signal(SIGINT, leave)
+    signal(SIGTERM, leave)
 watch()

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, env, error::Error, fs, time::Duration};
 use percent_encoding::percent_decode_str;
 use reqwest::{Certificate, Client, Identity, StatusCode, Url};
 use serde::Deserialize;
+use tokio::signal::unix::{SignalKind, signal};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// The values, by percent-encoded key.
@@ -108,12 +109,9 @@ async fn poll(
     Ok(Some((tag, values.collect())))
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let servers = env::args().nth(1).unwrap_or_else(|| "http://127.0.0.1:2379".to_owned());
-    let prefix = env::args().nth(2).unwrap_or_else(|| "/app/".to_owned());
-    let mut servers: Vec<&str> = servers.split(',').collect();
-    let (client, mut tag, mut values) = (client()?, "0".to_owned(), Values::new());
+/// Passes each state of the folder to `update`. The first server is in use.
+async fn watch(client: &Client, servers: &mut [&str], prefix: &str) {
+    let (mut tag, mut values) = ("0".to_owned(), Values::new());
     let (name, mut rejected) = (setting("WATCHER"), None::<String>);
     loop {
         let mut report = Vec::new();
@@ -121,7 +119,7 @@ async fn main() -> Result<()> {
             report.push(("watcher", name.as_str()));
             report.extend(rejected.as_deref().map(|reason| ("rejected", reason)));
         }
-        match poll(&client, servers[0], &prefix, &tag, &report).await {
+        match poll(client, servers[0], prefix, &tag, &report).await {
             Ok(Some((new_tag, new_values))) => {
                 tag = new_tag;
                 rejected = update(&values, &new_values)
@@ -140,4 +138,24 @@ async fn main() -> Result<()> {
             }
         }
     }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<()> {
+    let servers = env::args().nth(1).unwrap_or_else(|| "http://127.0.0.1:2379".to_owned());
+    let prefix = env::args().nth(2).unwrap_or_else(|| "/app/".to_owned());
+    let mut servers: Vec<&str> = servers.split(',').collect();
+    let (client, mut termination) = (client()?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        () = watch(&client, &mut servers, &prefix) => {}
+        _ = termination.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
+    // A named watcher says that it exits, so that deployments do not wait for it.
+    if let Some(name) = setting("WATCHER") {
+        let report = [("watcher", name.as_str()), ("stopped", "true")];
+        let request = poll(&client, servers[0], &prefix, "0", &report);
+        _ = tokio::time::timeout(Duration::from_secs(2), request).await;
+    }
+    Ok(())
 }

@@ -22,7 +22,7 @@ update() {
         done
 }
 
-# Sends a poll. The login is passed on stdin, to keep it out of curl's arguments and errors.
+# Sends a poll, from a subshell. The login is passed on stdin, to keep it out of curl's arguments and errors.
 send() {
     [[ ${servers[0]%/} =~ ^([a-z]+://)?((.*)@)?(.*) ]]
     local url=${BASH_REMATCH[1]}${BASH_REMATCH[4]} login=${BASH_REMATCH[3]//\\/%5C}
@@ -30,19 +30,28 @@ send() {
     login=${login:-${CALLBOARD_USER-}${CALLBOARD_PASSWORD:+:$CALLBOARD_PASSWORD}}
     # At startup, old keys are better than none.
     [ "$tag" = '"0"' ] && set -- -d "max_stale=${CALLBOARD_MAX_STALE:-24h}" "$@"
-    curl -sS -m 40 -w '\n%{http_code} %header{etag} %header{callboard-stale}' \
+    exec curl -sS -m 40 -w '\n%{http_code} %header{etag} %header{callboard-stale}' \
         -G "$url/kv?prefix&values=text&wait&timeout=30s" --data-urlencode "key=$prefix" "$@" \
         ${CALLBOARD_CACERT:+--cacert "$CALLBOARD_CACERT"} \
         ${CALLBOARD_CERT:+--cert "$CALLBOARD_CERT"} ${CALLBOARD_KEY:+--key "$CALLBOARD_KEY"} \
         -H @- <<< "Authorization:${login:+ Basic $(printf %s "$login" | base64 | tr -d '\n')}"
 }
 
+# Closes the poll, and says that a named watcher exits, so that deployments do not wait for it.
+leave() {
+    kill "${!-}"
+    (send -m 2 --data-urlencode "watcher=$name" -d stopped)
+    exit 0
+} &> /dev/null
+[ "$name" ] && trap leave INT TERM
+
 # A value that is not UTF-8 arrives in value_base64.
 to_values='[input.keys[] | .value = if .value then .value | tojson else "base64:" + .value_base64 end]
     | from_entries'
 while :; do
-    # A named watcher confirms or rejects its tag.
-    response=$(send ${name:+--data-urlencode "watcher=$name" ${rejected:+--data-urlencode "rejected=$rejected"}} \
+    # A named watcher confirms or rejects its tag. Unlike $(...), `read` does not delay a signal.
+    read -rN 99999999 response < <(send \
+        ${name:+--data-urlencode "watcher=$name" ${rejected:+--data-urlencode "rejected=$rejected"}} \
         --data-urlencode "tag=$tag")
     [[ $response = 'unknown parameter'* ]] && response=$(send -H "If-None-Match: $tag") # before Callboard 0.8.0
     read -r status new_tag age < <(tail -n 1 <<< "$response")
