@@ -55,6 +55,7 @@ paths:
         - { name: etag, in: query, description: "The same as `tag`, under the name that `/services` has too.", schema: { type: string } }
         - { $ref: "#/components/parameters/watcher" }
         - { $ref: "#/components/parameters/rejected" }
+        - { $ref: "#/components/parameters/stopped" }
         - { $ref: "#/components/parameters/timeout" }
         - { name: since, in: query, description: "Returns changes after this revision. The status is 410 if it has been compacted, or is newer than the store.", schema: { type: integer, format: int64, minimum: 0 } }
         - { name: list, in: query, allowEmptyValue: true, description: "Begins an event stream with the existing keys.", schema: { type: boolean } }
@@ -237,6 +238,7 @@ paths:
         - { name: since, in: query, description: "Changes after this revision end the wait.", schema: { type: integer, format: int64 } }
         - { $ref: "#/components/parameters/watcher" }
         - { $ref: "#/components/parameters/rejected" }
+        - { $ref: "#/components/parameters/stopped" }
         - { name: If-None-Match, in: header, description: "The ETag of an earlier response.", schema: { type: string } }
         - { name: If-Match, in: header, description: "* or a strong ETag that the result must have.", schema: { type: string } }
         - { name: all, in: query, allowEmptyValue: true, description: "Includes drained instances. Only for format=json.", schema: { type: boolean } }
@@ -468,8 +470,18 @@ paths:
                             state: { type: string, enum: [applied, pending, rejected] }
                             reason: { type: string, nullable: true, description: "If the watcher is pending, it has rejected an earlier state." }
                             absent_seconds: { type: number, nullable: true }
+                            absence: { type: string, enum: [closed, between_polls, member_unavailable], description: Why the watcher has no open request. }
+                            killed_seconds: { type: number, description: The time since an earlier process with this name has vanished without notice. }
                             pending_reason: { type: string, description: "Why the watcher is pending, if it has said so." }
                             lock: { type: string, enum: [holding, waiting], description: The watcher's part in a rolling restart. }
+                            queue:
+                              type: object
+                              description: The watcher's place in the queue of its rolling lock.
+                              properties:
+                                lock: { type: string }
+                                key: { type: string, description: The watcher's own key. Empty until it has one. }
+                                ahead: { type: string, description: The key that it waits for. Empty if there is none. }
+                                is_held_back: { type: boolean, description: That key records an instance that has rejected the change or died while trying it. }
                             had_applied: { type: boolean, description: "The watcher has confirmed the state, and is pending only because it has disappeared since." }
                             pause_seconds: { type: number, description: "The watcher's longest recent pause, if it polls periodically and is between two polls." }
                       stopped:
@@ -484,7 +496,22 @@ paths:
                           properties:
                             member: { type: string }
                             before: { type: string, description: The first release that has what the member lacks. }
+                      unknown_members:
+                        type: array
+                        description: The members that have not responded, and may have watchers that are not listed.
+                        items: { type: string }
                       restarted_seconds: { type: number, nullable: true, description: "The time since a member has last restarted, if that was within three minutes." }
+                  trials:
+                    type: array
+                    description: The open trials that have any of the selected keys, oldest first.
+                    items:
+                      type: object
+                      properties:
+                        revision: { type: integer, format: int64, description: The first revision that has all of the trial's values. }
+                        user: { type: string, description: The user of its job. Empty if there is none. }
+                        age_seconds: { type: number }
+                        keys: { type: integer, description: The number of its keys among the selected ones. }
+                        first_key: { type: string, description: Percent-encoded. }
                   next: { type: string, nullable: true }
                   unavailable: *unavailable
         "400": { $ref: "#/components/responses/rejected" }
@@ -608,6 +635,11 @@ components:
       in: query
       description: With `watcher`, why the client has not applied that state. The first 512 bytes are kept.
       schema: { type: string }
+    stopped:
+      name: stopped
+      in: query
+      description: With `watcher`, says that the client exits. The status is 204, without waiting.
+      schema: { type: boolean }
     timeout:
       name: timeout
       in: query
@@ -615,7 +647,7 @@ components:
       schema: { type: string, example: 30s }
   responses:
     timedOut:
-      description: Nothing changed before the timeout.
+      description: "Nothing changed before the timeout, or the request had `stopped`."
       headers:
         Callboard-Revision: { description: "There are no changes up to this revision. Use it as `since` in the next request.", schema: { type: integer, format: int64 } }
         Callboard-Stale: *stale
