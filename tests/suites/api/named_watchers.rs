@@ -180,6 +180,37 @@ fn a_quick_poller_does_not_confirm_for_another_with_its_name() {
 }
 
 #[test]
+fn a_poller_leaves_by_saying_so() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    put(addr, "/kv/services/web/1", "host:1");
+    for target in ["/kv/services/?prefix&wait&since=1", "/services/web?wait&since=1"] {
+        assert_eq!(get(addr, &format!("{target}&watcher=w")).status(), 200);
+        expect(addr, "", "w=pending");
+        assert_eq!(get(addr, &format!("{target}&stopped")).status(), 400);
+        assert_eq!(get(addr, &format!("{target}&watcher=w&stopped")).status(), 204);
+        expect(addr, "", "");
+    }
+}
+
+#[test]
+fn the_other_members_know_the_names_on_one_that_is_down() {
+    let mut cluster = Cluster::start(3, &[]);
+    let [first, second] = [0, 1].map(|n| cluster.client(n).addr());
+    put(first, "/kv/app/a", "1");
+    let _held = hold(first, "/kv/app/a?wait&etag=2&watcher=w");
+    expect(second, "prefix=/app/", "w=applied");
+    // A member passes on new names within a moment.
+    cluster.agree();
+    cluster.member(0).signal(rustix::process::Signal::STOP);
+    for (prefix, expected) in [("/app/", "w=pending"), ("/other/", "")] {
+        let response = get(second, &format!("/watchers?prefix={prefix}"));
+        assert_eq!(states_in(&response), expected);
+        assert_eq!(json_of(&response)["named"]["unknown_members"], json!([]));
+    }
+}
+
+#[test]
 fn names_belong_to_users_and_writers_see_only_their_own_keys() {
     let server = Server::start(&["--bcrypt-cost=4"]);
     let addr = server.client_addr();

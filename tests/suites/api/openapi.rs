@@ -138,7 +138,7 @@ fn keys_accept_exactly_the_documented_query_parameters() {
                 ];
                 let modes = match *name {
                     "tag" | "etag" => &[("wait&", "*/*")][..],
-                    "rejected" => &[("wait&since=0&watcher=w&", "*/*")],
+                    "rejected" | "stopped" => &[("wait&since=0&watcher=w&", "*/*")],
                     _ => &modes,
                 };
                 modes.iter().any(|(mode, accept)| {

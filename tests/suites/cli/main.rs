@@ -37,6 +37,7 @@ mod snapshots;
 mod template_filters;
 mod templates;
 mod tracking;
+mod trials;
 mod users;
 mod v2;
 mod verdicts;

@@ -195,15 +195,10 @@ impl Site {
             assert!(!(job.is_bad && *is_success), "a bad change has succeeded: {context}");
         }
         let is_canceled = round.has(|action| matches!(action, Action::Cancel(..)));
-        let is_sick =
-            round.has(|it| matches!(it, Action::Freeze(_) | Action::CutOff(_) | Action::Kill(_)));
-        let port = self.cluster.eventually(0, |_| self.cluster.get(0, "/app/port"));
-        if port.contains("bad") {
-            // After a signal, a job cannot wait for an election that takes too long. It must say so.
-            let has_said = context.contains("no response before the command had to exit");
-            assert!(is_canceled && is_sick && has_said, "{port} remains: {context}");
-            self.cluster.put(0, "/app/port", "good");
-        }
+        // After a signal, a job cannot wait for an election, and leaves the revert to the deadline.
+        let read = || self.cluster.get(0, "/app/port").filter(|port| !port.contains("bad"));
+        let port =
+            poll(3 * WAIT, read).unwrap_or_else(|| panic!("a bad change remains: {context}"));
         if let ([job], false) = (&round.jobs[..], is_canceled)
             && !job.is_bad
         {

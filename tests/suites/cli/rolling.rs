@@ -8,6 +8,7 @@ use test_support::{process::Process, server::Server};
 use crate::{
     harness::{eventually, run_line, succeed, write_script},
     running,
+    verdicts::{expect_end, start_logged},
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -79,7 +80,7 @@ impl Fleet {
     /// Waits until the queue has this many instances, and returns their names in order.
     #[track_caller]
     fn queue(&self, len: usize) -> Vec<String> {
-        let line = "get /locks/web/ --prefix --sort-by=CREATE --order=ASCEND --print-value-only";
+        let line = "get /locks/web/ /locks/web/tried --sort-by=CREATE --print-value-only";
         let read = || succeed(&self.server, line).stdout.lines().map(str::to_owned).collect();
         wait_for_len(len, read)
     }
@@ -183,15 +184,38 @@ fn a_waiting_instance_leaves_the_queue_if_its_keys_return() {
 }
 
 #[test]
-fn a_stopped_instance_releases_the_lock() {
+fn a_rejection_outlives_its_instance_until_the_keys_are_written() {
     for mut fleet in [Fleet::of_renders(1), Fleet::of_programs()] {
         let queue = fleet.stop_at_bad_color();
-        for name in [&queue[2], &queue[0]] {
-            fleet.instance(name).terminate();
-            let values = succeed(&fleet.server, "get /locks/web/ --prefix --print-value-only");
-            assert!(!values.stdout.contains(name), "{values:?}");
-        }
-        assert_eq!(fleet.tried("bad", 2), queue[..2]);
+        fleet.instance(&queue[0]).terminate();
+        assert_eq!(fleet.queue(2), queue[1..]);
+        fleet.wait_for_list(&format!("/locks/web/tried/{}", queue[0]));
+        assert_eq!(fleet.tried("bad", 1), queue[..1]);
+        fleet.put("blue");
+        assert_eq!(fleet.tried("blue", 2), queue[1..]);
+        wait_for_len(0, || succeed(&fleet.server, "get /locks/ --prefix").stdout.into_bytes());
+    }
+}
+
+#[test]
+fn an_instance_that_dies_fails_a_change_only_if_it_has_tried_it() {
+    for (victim, status) in [(2, 0), (0, 1)] {
+        let mut fleet = Fleet::of_renders(1);
+        let hold = fleet.server.dir().join("hold");
+        fs::write(&hold, "").unwrap();
+        let line = "put /app/color blue --applied-by=all --revert-on-failure --timeout=15s";
+        let mut job = start_logged(&fleet.server, "job.log", line);
+        let queue = fleet.queue(3);
+        fleet.tried("blue", 1);
+        eventually(|| job.log().contains("wait for it").then_some(()).ok_or_else(|| job.log()));
+        fleet.instance(&queue[victim]).kill();
+        fs::remove_file(hold).unwrap();
+        expect_end(
+            &mut job,
+            status,
+            ["applied by 2 watchers", "/locks/web/tried/"][status as usize],
+        );
+        fleet.tried("blue", [2, 1][status as usize]);
     }
 }
 
@@ -200,7 +224,7 @@ fn the_lock_of_a_frozen_instance_expires_and_the_instance_queues_again() {
     let mut fleet = Fleet::of_renders(1);
     let queue = fleet.stop_at_bad_color();
     fleet.instance(&queue[0]).signal(Signal::STOP);
-    assert_eq!(fleet.tried("bad", 2), queue[..2]);
+    assert_eq!(fleet.queue(2), queue[1..]);
     let hold = fleet.server.dir().join("hold");
     fs::write(&hold, "").unwrap();
     fleet.put("blue");
@@ -212,6 +236,7 @@ fn the_lock_of_a_frozen_instance_expires_and_the_instance_queues_again() {
     assert_eq!(fleet.queue(3), rotated);
     fs::remove_file(hold).unwrap();
     assert_eq!(fleet.tried("blue", 3), rotated);
+    assert_eq!(fleet.tried("bad", 1), queue[..1]);
 }
 
 #[test]
@@ -233,10 +258,8 @@ fn neither_an_outage_nor_the_loss_of_the_lock_stops_a_program() {
         succeed(&fleet.server, "get /locks/ --prefix --sort-by=CREATE --order=ASCEND").stdout;
     succeed(&fleet.server, &format!("del {}", keys.lines().next().unwrap()));
     fleet.instance(&queue[0]).wait_for_line("lost the lock /locks/web");
-    assert_eq!(fleet.queue(3), [&*queue[1], &*queue[2], &*queue[0]]);
-    assert_eq!(fleet.tried("bad", 2), queue[..2]);
-    let starts = fleet.journal().into_iter().filter(|(name, _)| *name == queue[0]);
-    assert_eq!(starts.collect::<Vec<_>>(), before);
+    fleet.wait_for_list(&format!("/locks/web/tried/{}", queue[0]));
+    assert_eq!((fleet.queue(2), fleet.journal()), (queue[1..].to_vec(), before));
     assert!(fleet.instances.iter_mut().all(|instance| instance.exited().is_none()));
 }
 
@@ -277,24 +300,7 @@ fn an_unusable_lock_fails_at_startup() {
 }
 
 #[test]
-fn a_holder_that_has_stopped_a_change_goes_first_after_all_leases_have_expired() {
-    let mut fleet = Fleet::of_renders(1);
-    let queue = fleet.stop_at_bad_color();
-    for name in &queue {
-        fleet.instance(name).signal(Signal::STOP);
-    }
-    fleet.queue(0);
-    for name in queue.iter().rev() {
-        fleet.instance(name).signal(Signal::CONT);
-        // This round trip gives the waiting instances a head start.
-        succeed(&fleet.server, "get /app/color");
-    }
-    assert_eq!(fleet.queue(3)[0], queue[0]);
-    assert_eq!(fleet.tried("bad", 1), queue[..1]);
-}
-
-#[test]
-fn a_program_completes_its_first_trial_before_it_tries_a_change() {
+fn a_program_completes_its_first_start_before_it_tries_a_change() {
     let server = Server::start(&[]);
     write_script(&server, "program", PROGRAM);
     succeed(&server, "put /app/color green");

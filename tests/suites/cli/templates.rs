@@ -197,7 +197,9 @@ fn drains_need_only_the_permissions_for_their_service() {
     }
     fs::write(server.dir().join("app.j2"), "count {{ service('web') | length }}\n").unwrap();
     let args = ["--user=ann:ann", "render", "app.j2", "out", "--reload=cat out"];
-    for denied in [&args[..], &["--user=ann:ann", "services", "web"]] {
+    for denied in
+        [&["--user=ann:ann", "render", "app.j2", "-"][..], &["--user=ann:ann", "services", "web"]]
+    {
         let output = run(&server, denied);
         assert!(output.status != 0 && output.stderr.contains("/services/_drained/"), "{output:?}");
     }

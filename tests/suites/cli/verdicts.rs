@@ -1,4 +1,4 @@
-//! Deployments on a bad day: jobs that are canceled, overlap or lose a response, watchers that come and
+//! Deployments on a bad day: jobs that are canceled or lose a response, watchers that come and
 //! go, and members that fail.
 
 use std::{
@@ -30,18 +30,18 @@ use crate::{
     harness::{BINARY, eventually, prepared, run_line, write_script},
 };
 
-const DEPLOY: &str = "--applied-by=all --revert-on-failure --timeout=5m";
+pub const DEPLOY: &str = "--applied-by=all --revert-on-failure --timeout=5m";
 /// A hook that delays the verdict for as long as the file `hold` exists.
 const HOLD: &str = "touch held; while test -e hold; do sleep 0.05; done";
 
 /// Starts a command that logs to the file `log`.
-fn start_logged(server: &Server, log: &str, line: &str) -> Process {
+pub fn start_logged(server: &Server, log: &str, line: &str) -> Process {
     let mut command = prepared("env", server, &["--default-signal", BINARY]);
     Process::spawn_logged(command.args(words(line)), server.dir().join(log)).terminate_on_drop()
 }
 
 /// Starts a job, and waits until the check of its change is being held.
-fn start_held(server: &Server, line: &str) -> Process {
+pub fn start_held(server: &Server, line: &str) -> Process {
     for name in ["held", "first.log"] {
         _ = fs::remove_file(server.dir().join(name));
     }
@@ -52,17 +52,17 @@ fn start_held(server: &Server, line: &str) -> Process {
     job
 }
 
-fn release(server: &Server) {
+pub fn release(server: &Server) {
     fs::remove_file(server.dir().join("hold")).unwrap();
 }
 
 #[track_caller]
-fn wait_for_log(job: &Process, text: &str) {
+pub fn wait_for_log(job: &Process, text: &str) {
     assert!(poll(2 * WAIT, || job.log().contains(text).then_some(())).is_some(), "{}", job.log());
 }
 
 #[track_caller]
-fn expect_end(job: &mut Process, status: i32, text: &str) {
+pub fn expect_end(job: &mut Process, status: i32, text: &str) {
     let code = poll(4 * WAIT, || job.exited()).and_then(|status| status.code());
     assert!(code == Some(status) && job.log().contains(text), "{code:?}: {}", job.log());
 }
@@ -153,24 +153,6 @@ fn a_job_continues_after_it_has_lost_the_response_to_its_write() {
         let color = if status == 0 { value } else { "green" };
         assert_eq!(folder(&server), format!("color {color} size 1"), "{}", job.log());
         assert_eq!(revision(&server), before + revisions, "{}", job.log());
-    }
-}
-
-#[test]
-fn overlapping_jobs_that_fail_leave_the_accepted_values() {
-    let server = start_server(&[]);
-    let _render = start_render(&server);
-    write(&server, "app.yaml", "{color: bad-1, size: 2}");
-    // The second job waits for the first one's verdict, but not forever.
-    for (log, awaited) in [("patient.log", "waiting for web"), ("urgent.log", "OK")] {
-        let mut first = start_held(&server, &format!("apply app.yaml /app/ {DEPLOY}"));
-        let mut second = start_logged(&server, log, &format!("put /app/color bad-2 {DEPLOY}"));
-        wait_for_log(&second, awaited);
-        release(&server);
-        expect_end(&mut second, 1, "was rejected");
-        expect_end(&mut first, 1, "reverted: revision");
-        assert_eq!(folder(&server), "color green size 1");
-        wait_for_state(&server, "web", "applied");
     }
 }
 

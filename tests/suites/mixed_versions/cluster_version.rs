@@ -38,7 +38,7 @@ fn single_member_at_old_version(flags: &[&str]) -> Server {
 
 #[test]
 fn a_new_cluster_is_raised_without_its_last_founder() {
-    for binary in [CURRENT.into(), previous_release()] {
+    for (binary, version) in [(CURRENT.into(), "0.10"), (previous_release(), "0.5")] {
         let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
         (0..2).for_each(|n| cluster.member(n).spawn());
         cluster.put(0, "/team", "secret");
@@ -47,7 +47,7 @@ fn a_new_cluster_is_raised_without_its_last_founder() {
         }
         cluster.member(2).set_binary(&binary);
         cluster.member(2).restart();
-        wait_for(&cluster[2], "--user=root:pw status", "cluster version 0.5");
+        wait_for(&cluster[2], "--user=root:pw status", &format!("cluster version {version}"));
         for n in 0..3 {
             assert_eq!(cluster.client(n).get("/v2/keys/team/").unwrap().status(), 401);
         }
@@ -60,16 +60,19 @@ fn upgraded_and_restored_clusters_raise_themselves_and_can_go_back() {
     server.restart();
     expect(&server, "put /web owner", "OK");
     expect(&server, "cluster-version status", "is 0.4");
-    expect(&server, "snapshot save saved.db", "saved");
+    expect(&server, "snapshot save 0.4.db", "saved");
+    let restore = |server: &mut Server, file: &str| {
+        server.kill();
+        fs::remove_dir_all(server.data_dir()).unwrap();
+        server.set_binary(CURRENT.as_ref());
+        run(server, &format!("restore {file} {}", server.data_dir().display()));
+        server.restart();
+    };
     for is_restored in [false, true] {
         if is_restored {
-            server.kill();
-            fs::remove_dir_all(server.data_dir()).unwrap();
-            server.set_binary(CURRENT.as_ref());
-            run(&server, &format!("restore saved.db {}", server.data_dir().display()));
-            server.restart();
+            restore(&mut server, "0.5.db")
         } else {
-            upgrade(&mut server);
+            upgrade(&mut server)
         }
         wait_for(&server, "cluster-version status", "is 0.5");
         assert!(server.terminate().success());
@@ -77,7 +80,11 @@ fn upgraded_and_restored_clusters_raise_themselves_and_can_go_back() {
         server.restart();
         expect(&server, "cluster-version status", "is 0.5");
         expect(&server, "get /web", "owner");
+        expect(&server, "snapshot save 0.5.db", "saved");
     }
+    // Like etcd's data, this has never been at a version that the previous release starts with.
+    restore(&mut server, "0.4.db");
+    wait_for(&server, "cluster-version status", "is 0.10");
 }
 
 #[test]

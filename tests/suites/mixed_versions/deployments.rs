@@ -39,11 +39,8 @@ fn each_version_confirms_and_rejects_through_the_other() {
         let is_settled = || run(binary, member, "watchers /app/").1.contains("Named: 2 applied");
         let put = |value: &str| {
             assert!(poll(SETTLE, || is_settled().then_some(())).is_some());
-            run(
-                binary,
-                member,
-                &format!("put /app/port {value} --applied-by=all --revert-on-failure"),
-            )
+            let revert = if binary == current { "" } else { " --revert-on-failure" };
+            run(binary, member, &format!("put /app/port {value} --applied-by=all{revert}"))
         };
         let (is_success, output) = put(&port.to_string());
         assert!(is_success && output.contains("applied by 2 watchers"), "{output}");
@@ -51,6 +48,14 @@ fn each_version_confirms_and_rejects_through_the_other() {
             assert_eq!(fs::read_to_string(dir.join(name)).unwrap(), port.to_string());
         }
         let (is_success, output) = put("http");
-        assert!(!is_success && output.contains("reverted: "), "{output}");
+        assert!(!is_success && output.contains("was rejected"), "{output}");
+        assert_eq!(output.contains("reverted: "), binary != current, "{output}");
+        cluster.put(0, "/app/port", &port.to_string());
+    }
+    for member in [0, 1] {
+        let (is_success, output) =
+            run(current, member, "put /app/port 9 --applied-by=all --revert-on-failure");
+        assert!(!is_success && output.contains("cluster-version raise"), "{output}");
+        assert_eq!(cluster.get(0, "/app/port").unwrap(), "4");
     }
 }

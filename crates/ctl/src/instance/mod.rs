@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use self::{
     confirmer::Confirmer,
-    engine::{Engine, Input, KeyState, Policy, Startup},
+    engine::{Engine, Input, KeyState, Policy, Startup, Unusable},
     lock::RollingLock,
     watches::Watches,
 };
@@ -80,12 +80,15 @@ impl<'a, R: Recipe> Instance<'a, R> {
     ) -> Result<Instance<'a, R>, CommandError> {
         let mut reader = Reader { context, source, recipe, rolling };
         let (keys, error) = reader.read().await?;
+        rolling.check_not_watched(&keys.ranges)?;
         Ok(Instance { reader, keys, error })
     }
 
     /// Returns what the keys produce.
     pub fn content(&mut self) -> Result<&R::Content, CommandError> {
-        let error = |reason| self.error.take().unwrap_or_else(|| CommandError::failure(reason));
+        let error = |Unusable(reason): &_| {
+            self.error.take().unwrap_or_else(|| CommandError::failure(reason))
+        };
         self.keys.content.as_ref().map_err(error)
     }
 
@@ -169,7 +172,7 @@ impl<R: Recipe> Reader<'_, R> {
         let (Prepared { content, mut ranges }, revision, version) = read.await?;
         let (content, error) = match self.rolling.check_not_watched(&ranges).and(content) {
             Ok(content) => (Ok(content), None),
-            Err(error) => (Err(error.message.clone()), Some(error)),
+            Err(error) => (Err(Unusable(error.message.clone())), Some(error)),
         };
         if self.source.is_cached() {
             ranges.clear();

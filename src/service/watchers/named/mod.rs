@@ -29,10 +29,12 @@ pub fn combine(
         loops.entry(request.fingerprint).or_default().push(request);
     }
     let of_loop = |requests| worst_of(&latest_of_each_process(requests), wait);
-    let mut names: Vec<NamedRequest> = loops.into_values().filter_map(of_loop).collect();
-    names.sort_by_cached_key(|request| {
-        (request.watcher.name.clone(), request.watcher.user.clone(), request.severity())
+    let mut loops: Vec<_> = loops.into_values().filter_map(of_loop).collect();
+    // A loop that has ended speaks for its watcher only if no other is left.
+    loops.sort_by_cached_key(|(has_ended, request)| {
+        (request.watcher.name.clone(), request.watcher.user.clone(), *has_ended, request.severity())
     });
+    let mut names: Vec<NamedRequest> = loops.into_iter().map(|(_, request)| request).collect();
     names.dedup_by(|a, b| a.watcher.name == b.watcher.name && a.watcher.user == b.watcher.user);
     // A long queue must not displace the holder of the lock from the list.
     names.sort_by_key(|it| (it.watcher.state, it.watcher.lock != Some(LockState::Holding)));
@@ -101,8 +103,8 @@ fn latest_of_each_poller(requests: Vec<NamedRequest>) -> Vec<NamedRequest> {
     polls
 }
 
-/// Returns the request that speaks for the processes of one loop.
-fn worst_of(processes: &[NamedRequest], wait: Duration) -> Option<NamedRequest> {
+/// Returns whether all processes of one loop have left, and the request that speaks for them.
+fn worst_of(processes: &[NamedRequest], wait: Duration) -> Option<(bool, NamedRequest)> {
     // Returns the age of the youngest of some processes that has more to say than that it exists.
     let youngest = |is_included: fn(&NamedRequest) -> bool| {
         let decided = processes.iter().filter(|it| it.has_verdict() || it.is_stopped);
@@ -133,9 +135,10 @@ fn worst_of(processes: &[NamedRequest], wait: Duration) -> Option<NamedRequest> 
     let (lock, queue) = in_queue.map(|it| (it.lock, it.queue.clone())).unwrap_or_default();
     let last_to_leave =
         left.into_iter().min_by(|a, b| a.absent_seconds().total_cmp(&b.absent_seconds()));
+    let has_ended = remaining.is_empty();
     let mut worst = remaining.into_iter().min_by_key(|it| it.severity()).or(last_to_leave)?.clone();
     worst.watcher = NamedWatcher { lock, queue, killed_seconds, ..worst.watcher };
-    Some(worst)
+    Some((has_ended, worst))
 }
 
 /// Returns for how long the process of a request is known to have existed.

@@ -50,12 +50,13 @@ fn the_latest_poll_of_each_loop_counts() {
     let other_loop = |request| NamedRequest { fingerprint: 2, ..request };
     let mut other_user = other_loop(open(Rejected, 2.0));
     other_user.watcher.user = "bob".to_owned();
-    let cases: [(_, _, &[Verdict]); 6] = [
+    let cases: [(_, _, &[Verdict]); 7] = [
         ("moved", [ended(Pending, 9.0, 2.1), open(Applied, 2.0)], &[Applied]),
         ("skewed", [ended(Pending, 2.0, 1.9), ended(Applied, 2.3, 0.0)], &[Applied]),
         ("restarted", [ended(Applied, 9.0, 3.0), ended(Pending, 2.0, 0.0)], &[Pending]),
         ("recovered", [ended(Rejected, 2.0, 1.9), open(Applied, 2.1)], &[Applied]),
         ("two loops", [ended(Pending, 9.0, 3.0), other_loop(open(Applied, 2.0))], &[Pending]),
+        ("other keys", [ended(Pending, 50.0, 40.0), other_loop(open(Applied, 2.0))], &[Applied]),
         ("two users", [open(Applied, 1.0), other_user], &[Rejected, Applied]),
     ];
     for (case, requests, expected) in cases {

@@ -4,7 +4,10 @@ use rustix::process::Signal;
 use test_support::{http::Client, server::Server};
 
 use super::clusters::{Clusters, Side};
-use crate::harness::{eventually, run};
+use crate::{
+    harness::{eventually, run},
+    verdicts::{DEPLOY, start_logged, wait_for_log},
+};
 
 /// Grants a lease, and returns its ID in hexadecimal.
 fn grant(side: &Side<'_>, ttl: i64) -> String {
@@ -292,4 +295,16 @@ fn one_way_migration_never_writes_to_the_active_cluster() {
         assert_eq!((active.revision(), inactive.ok("get a")), (revision, "a\n1\n".to_owned()));
     }
     clusters.migrate("--one-way").exits(1, &["a rollback has blocked"]);
+}
+
+#[test]
+fn a_cutover_fails_while_a_deployment_is_on_trial() {
+    let mut clusters = Clusters::start();
+    clusters.old().ok("put a 1");
+    clusters.restore_snapshot("");
+    clusters.migrate("--one-way --switch").exits(0, &[]);
+    let job = start_logged(&clusters.server, "job", &format!("put /app/color blue {DEPLOY}"));
+    wait_for_log(&job, "OK");
+    clusters.migrate("--one-way --reverse --switch").exits(1, &["is on trial"]);
+    assert!(clusters.new_side().accepts_writes(""));
 }

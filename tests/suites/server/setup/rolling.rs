@@ -21,7 +21,7 @@ sleep 1
 exec python3 -I -S server.py "$1"
 "#;
 
-/// The journal has `up` only while the server listens.
+/// The journal has `up` only while the server listens. With the color `sick`, it responds with errors.
 const SERVER: &str = r#"import os, signal, socket, sys
 host, color = sys.argv[1], os.environ["COLOR"]
 def record(event):
@@ -37,7 +37,7 @@ while True:
     with listener.accept()[0] as client:
         try:
             if client.recv(1000):
-                client.sendall(f"HTTP/1.0 200 OK\r\nContent-Length: {len(color)}\r\n\r\n{color}".encode())
+                client.sendall(f"HTTP/1.0 {500 if color == 'sick' else 200} X\r\nContent-Length: {len(color)}\r\n\r\n{color}".encode())
         except ConnectionError:
             pass
 "#;
@@ -51,6 +51,7 @@ const HAPROXY: &str = r#"defaults
     retries 5
     retry-on all-retryable-errors
     option redispatch 1
+    option httpchk
 listen web
     bind "${NET}.89:8080"
     default-server check inter 500ms rise 1
@@ -69,13 +70,12 @@ while True:
     time.sleep(0.05)
 "#;
 
-const DEPLOY: &str =
-    "callboard apply app.yaml /app/ --applied-by all --revert-on-failure --timeout 2m";
+const DEPLOY: &str = "callboard apply app.yaml /app/ --applied-by all --revert-on-failure";
 
 fn run_command(host: u8) -> String {
     format!(
-        "callboard run /app/ --restart --watcher web-{host} --min-uptime 5s \
-         --rolling-lock /locks/web -- sh start.sh {host}"
+        "callboard run /app/ --restart --watcher web-{host} --min-uptime 3s \
+         --ready http://$NET.{host}:8080/ --ready-timeout 8s --rolling-lock /locks/web -- sh start.sh {host}"
     )
 }
 
@@ -155,18 +155,20 @@ fn four_of_five_servers_serve_through_good_and_bad_changes_and_failovers() {
     expect_color(&site, "blue");
     assert_eq!((starts(&site, "bad").len(), starts(&site, "blue").len()), (1, 6));
 
-    // Nobody reverts this change, and it stays for longer than the lock's TTL.
+    let (status, output) = verdict(deploy(&site, "sick", ""));
+    assert!(status == Some(1) && output.contains("500") && output.contains("reverted"), "{output}");
+    expect_color(&site, "blue");
+    assert_eq!((starts(&site, "sick").len(), starts(&site, "blue").len()), (1, 7));
+
+    // The members revert this change, although it outlasts the lock's TTL and the leader.
     assert_eq!(verdict(deploy(&site, "bad", "echo $$ > job.pid")).0, None);
     let leader = site.kill_leader();
     site.station.eventually("callboard put /timer 1 --ttl 12");
     site.restart(leader);
     site.station.eventually("callboard get /timer -w json | grep -v kvs");
-    let list = site.as_user("deploy", "callboard watchers /app/");
-    site.station.eventually(&format!("{list} | grep 'Named: 0 applied, 4 pending, 1 rejected'"));
-    site.write("app.yaml", "color: blue");
-    site.station.ok(&site.as_user("deploy", DEPLOY));
+    site.station.eventually("callboard get /app/color | grep -x blue");
     expect_color(&site, "blue");
-    assert_eq!((starts(&site, "bad").len(), starts(&site, "blue").len()), (2, 7));
+    assert_eq!((starts(&site, "bad").len(), starts(&site, "blue").len()), (2, 8));
 
     client.kill();
     let (responses, expected) = (client.log(), BTreeSet::from(["blue", "green"]));

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::instance::{
     self, Link,
-    engine::{Condition, Order},
+    engine::{Condition, KeysVersion, Order},
 };
 
 /// Keeps a file up to date.
@@ -46,7 +46,7 @@ impl instance::Target<Rc<str>> for FileKeeper<'_> {
 
 impl FileKeeper<'_> {
     async fn keep(&mut self, link: &Link<Rc<str>>) -> Result<(), CommandError> {
-        let (mut order, mut has_text) = (Some(link.next_order().await), false);
+        let (mut order, mut written, mut has_failed) = (Some(link.next_order().await), None, false);
         loop {
             match order.take() {
                 // The keys have been unusable from the start, which the caller reports.
@@ -60,11 +60,15 @@ impl FileKeeper<'_> {
                     } else {
                         Ok(())
                     };
-                    has_text |= replaced.is_ok();
+                    if replaced.is_ok() {
+                        (written, has_failed) = (Some((text, version)), false);
+                    }
                     if let Err(NotReplaced { error, retry_delay }) = replaced {
                         let reason = self.shell.with_errors(&error.message);
                         link.report(Condition::Refused { reason, retry_delay });
-                        if !has_text && *order.insert(link.next_order().await) == Order::Exit {
+                        if written.is_none()
+                            && *order.insert(link.next_order().await) == Order::Exit
+                        {
                             return Err(error);
                         }
                         self.note_failure(error, retry_delay);
@@ -75,7 +79,12 @@ impl FileKeeper<'_> {
             if order.is_some() {
                 continue;
             }
-            let retry_delay = self.reload_and_report(link).await?;
+            let retry_delay =
+                match self.rewrite(written.as_ref().filter(|_| has_failed), link).await {
+                    None => self.reload_and_report(link).await?,
+                    delay => delay,
+                };
+            has_failed = retry_delay.is_some();
             if self.is_once {
                 return Ok(());
             }
@@ -89,6 +98,21 @@ impl FileKeeper<'_> {
                 () = retry => {}
             }
         }
+    }
+
+    /// Writes a text again if its failed reload has changed the file, because the retry could otherwise
+    /// succeed with the previous text. Returns when to retry that, if it has failed.
+    async fn rewrite(
+        &mut self,
+        written: Option<&(Rc<str>, KeysVersion)>,
+        link: &Link<Rc<str>>,
+    ) -> Option<Duration> {
+        let (text, version) = written.filter(|(text, it)| self.target.is_outdated(text, *it))?;
+        let NotReplaced { error, retry_delay } =
+            self.target.replace(text, *version, &mut self.reload).await.err()?;
+        link.report(Condition::Failing(self.shell.with_errors(&error.message)));
+        self.note_failure(error, retry_delay);
+        Some(retry_delay)
     }
 
     /// Runs the reload if it is pending. Returns when to retry it, if it has failed.
@@ -112,14 +136,11 @@ impl FileKeeper<'_> {
         } else {
             Condition::Unready(reason)
         });
-        self.note_failure(error, Some(retry_delay));
+        self.note_failure(error, retry_delay);
         Ok(Some(retry_delay))
     }
 
-    fn note_failure(&self, error: CommandError, retry_delay: Option<Duration>) {
-        self.context.note_error(&match retry_delay {
-            Some(delay) => error.with_hint(format!("retrying in {delay:?}")),
-            None => error,
-        });
+    fn note_failure(&self, error: CommandError, retry_delay: Duration) {
+        self.context.note_error(&error.with_hint(format!("retrying in {retry_delay:?}")));
     }
 }

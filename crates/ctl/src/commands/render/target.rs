@@ -68,8 +68,7 @@ type Stamp = (u64, u64, i64, i64);
 /// Why the file was not replaced, and when to try again.
 pub struct NotReplaced {
     pub error: CommandError,
-    /// `None` if only other keys can help.
-    pub retry_delay: Option<Duration>,
+    pub retry_delay: Duration,
 }
 
 impl<'a> Target<'a> {
@@ -122,7 +121,7 @@ impl<'a> Target<'a> {
         let name = path.display();
         let failed = |error: io::Error| NotReplaced {
             error: CommandError::io(&name, &error),
-            retry_delay: Some(WRITE_RETRY_DELAY),
+            retry_delay: WRITE_RETRY_DELAY,
         };
         let mut content = text.as_bytes().to_vec();
         let mode = mode.map_or(Mode::IfNew(DEFAULT_MODE), Mode::Exact);
@@ -152,7 +151,7 @@ impl<'a> Target<'a> {
         let error = CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));
         Err(NotReplaced {
             error: error.with_hint(format!("the command was: {command}")),
-            retry_delay: Some(retry_delay(failures)),
+            retry_delay: retry_delay(failures),
         })
     }
 

@@ -33,8 +33,12 @@ pub struct KeyState<C> {
     /// a restore.
     pub ranges: Vec<RangeRequest>,
     /// What the keys produce, or why they are unusable.
-    pub content: Result<C, String>,
+    pub content: Result<C, Unusable>,
 }
+
+/// Why some keys produce nothing, in words for the report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unusable(pub String);
 
 /// What an instance knows when it starts.
 #[derive(Debug)]
@@ -96,10 +100,10 @@ pub struct Turn {
 /// What the program or the file has made of the last order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// The order has changed nothing. With a delay, it may succeed if it is repeated.
+    /// The order has changed nothing. It may succeed if it is repeated after the delay.
     Refused {
         reason: String,
-        retry_delay: Option<Duration>,
+        retry_delay: Duration,
     },
     /// It has the content, but does not work yet or any more. The reason may be empty.
     Unready(String),

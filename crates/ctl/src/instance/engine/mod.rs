@@ -16,7 +16,7 @@ use std::{mem, time::Duration};
 
 pub use self::contract::{
     Attempt, Condition, Effect, Input, KeyState, KeysVersion, Order, Policy, Position, Startup,
-    StoredAttempt, Turn,
+    StoredAttempt, Turn, Unusable,
 };
 use self::{
     reading::Reading,
@@ -117,7 +117,7 @@ impl<C: Clone + PartialEq> Engine<C> {
                 self.order(accepted, Some(format!("{rejecter} has rejected the current keys")));
             }
             (Ok(content), _) => self.order(content, None),
-            (Err(reason), _) => self.fall_back(None, reason),
+            (Err(Unusable(reason)), _) => self.fall_back(None, reason),
         }
     }
 
@@ -187,7 +187,7 @@ impl<C: Clone + PartialEq> Engine<C> {
 
     fn stage(&self) -> Stage {
         let content = match (&self.latest.content, &self.failure) {
-            (Err(reason), _) => return Stage::Rejected(reason.clone()),
+            (Err(Unusable(reason)), _) => return Stage::Rejected(reason.clone()),
             (_, Some(failure)) if failure.retry_at.is_none_or(|at| self.now < at) => {
                 return Stage::Rejected(failure.reason.clone());
             }

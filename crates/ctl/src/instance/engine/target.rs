@@ -111,10 +111,10 @@ impl<C: Clone + PartialEq> Engine<C> {
         }
     }
 
-    fn refused(&mut self, reason: String, retry_delay: Option<Duration>) {
+    fn refused(&mut self, reason: String, retry_delay: Duration) {
         let Some(refused) = self.ordered.take() else { return };
         if self.latest.content.as_ref() == Ok(&refused.content) {
-            let retry_at = retry_delay.map(|delay| self.now + delay);
+            let retry_at = Some(self.now + retry_delay);
             self.failure = Some(Failure { reason: reason.clone(), retry_at });
         }
         if self.installed.is_none() {

@@ -1,0 +1,111 @@
+//! Trials, in which the cluster holds a deployment, and the health checks that decide them.
+
+use std::fs;
+
+use test_support::{cluster::Cluster, http::Request};
+
+use crate::{
+    deployments::{
+        expect, folder, revision, start_named, start_render, start_server, wait_for_state, write,
+    },
+    harness::{eventually, restore_from, run_line, write_script},
+    verdicts::{DEPLOY, expect_end, release, start_held, start_logged, wait_for_log},
+};
+
+#[test]
+fn the_members_revert_the_change_of_a_killed_job_after_a_restart_of_all() {
+    let mut cluster = Cluster::start(3, &[]);
+    write(&cluster[0], "app.yaml", "{color: green, size: 1}");
+    expect(&cluster[0], "apply app.yaml /app/", 0, &[]);
+    write(&cluster[0], "app.yaml", "{color: blue, new: 1}");
+    let mut job =
+        start_logged(&cluster[0], "job", &format!("apply app.yaml /app/ --prune {DEPLOY}"));
+    wait_for_log(&job, "written");
+    job.kill();
+    (0..3).for_each(|n| cluster.member(n).kill());
+    (0..3).for_each(|n| cluster.member(n).spawn());
+    cluster.leader();
+
+    let server = &cluster[0];
+    eventually(|| {
+        let list = run_line(server, "watchers /app/").stdout;
+        if list.contains("revision 3, with /app/color and 2 more") { Ok(()) } else { Err(list) }
+    });
+    assert!(run_line(server, "doctor").stdout.contains("a deployment is on trial"));
+    let change = Request::new("GET", "/kv/app/?prefix&wait&since=3&timeout=40");
+    cluster.eventually(0, |client| (client.send(&change).ok()?.status() == 200).then_some(()));
+    assert_eq!((folder(server), revision(server)), ("color green size 1".to_owned(), 4));
+
+    let history = expect(server, "history /app/", 0, &[]);
+    let marked = history.lines().filter(|line| line.ends_with("\tautomatic revert"));
+    assert_eq!(marked.map(|line| &line[..2]).collect::<Vec<_>>(), ["4\t"; 3], "{history}");
+    for line in ["revert /app/ -y", "revert /app/size -y", "revert /app/color --to=3 -y"] {
+        expect(server, line, 1, &["brings back revision 3", "--restore-failed"]);
+    }
+    expect(server, "revert /app/ -y --restore-failed", 0, &["brings back revision 3"]);
+    assert_eq!(folder(server), "color blue new 1");
+}
+
+#[test]
+fn a_later_job_replaces_a_trial_at_once_and_inherits_its_way_back() {
+    let server = start_server(&[]);
+    let _render = start_render(&server);
+    write(&server, "app.yaml", "{color: bad-1, size: 2}");
+    for (color, status, kept) in [("bad-2", 1, "green"), ("green", 0, "green"), ("blue", 0, "blue")]
+    {
+        let mut first = start_held(&server, &format!("apply app.yaml /app/ {DEPLOY}"));
+        let before = revision(&server);
+        let mut second = start_logged(&server, color, &format!("put /app/color {color} {DEPLOY}"));
+        expect_end(&mut first, 1, &format!("later deployment of revision {}", before + 1));
+        assert_eq!(folder(&server), format!("color {color} size 1"));
+        release(&server);
+        expect_end(&mut second, status, "");
+        assert_eq!(folder(&server), format!("color {kept} size 1"));
+        wait_for_state(&server, "web", "applied");
+    }
+}
+
+#[test]
+fn a_restore_reverts_an_open_trial_and_a_purge_waits_for_it() {
+    let mut server = start_server(&[]);
+    let mut job = start_logged(&server, "job", &format!("put /app/color blue {DEPLOY}"));
+    wait_for_log(&job, "OK");
+    expect(&server, "purge /app/color -y", 1, &["deployment"]);
+    expect(&server, "snapshot save state.db", 0, &[]);
+    job.kill();
+    let restored = run_line(&server, "snapshot restore state.db --data-dir=copy");
+    assert!(restored.stderr.contains("revision 3 was not confirmed yet"), "{restored:?}");
+    restore_from(&mut server, "state.db");
+    assert_eq!(folder(&server), "color green size 1");
+}
+
+/// Is healthy unless its color is `sick`, or the file `broken` exists.
+const SERVICE: &str = r#"#!/bin/sh
+echo "$COLOR" > serving
+test "$COLOR" != bad || { echo 'first line' >&2; echo 'no such color' >&2; exit 9; }
+exec sleep 600
+"#;
+const READY: &str = "#!/bin/sh\n! grep sick serving && ! ls broken 2>/dev/null\n";
+
+#[test]
+fn a_health_check_decides_until_the_end_of_the_bake() {
+    let server = start_server(&[]);
+    write_script(&server, "service", SERVICE);
+    write_script(&server, "ready", READY);
+    let line = "run /app/ --restart --min-uptime=1s --ready-command=./ready --ready-timeout=3s";
+    let _run = start_named(&server, "web", &format!("{line} -- ./service"));
+    for (color, reason) in [("sick", "not ready within 3s: "), ("bad", "status 9: no such color")] {
+        expect(&server, &format!("put /app/color {color} {DEPLOY}"), 1, &[reason, "reverted: "]);
+        wait_for_state(&server, "web", "applied");
+    }
+    // The bake does not count toward the timeout.
+    let short = "put /app/color blue --applied-by=all --revert-on-failure --timeout=5s --bake=6s";
+    expect(&server, short, 0, &["baking for 6s"]);
+
+    let mut job = start_logged(&server, "job", &format!("put /app/color cyan {DEPLOY} --bake=1h"));
+    wait_for_log(&job, "baking");
+    write(&server, "broken", "");
+    expect_end(&mut job, 1, "./ready");
+    fs::remove_file(server.dir().join("broken")).unwrap();
+    assert_eq!(folder(&server), "color blue size 1");
+}
