@@ -70,7 +70,7 @@ fn a_restore_reverts_an_open_trial_and_a_purge_waits_for_it() {
     let mut server = start_server(&[]);
     let mut job = start_logged(&server, "job", &format!("put /app/color blue {DEPLOY}"));
     wait_for_log(&job, "OK");
-    expect(&server, "purge /app/color -y", 1, &["deployment"]);
+    expect(&server, "track --purge /app/color -y", 1, &["deployment"]);
     expect(&server, "snapshot save state.db", 0, &[]);
     job.kill();
     let restored = run_line(&server, "snapshot restore state.db --data-dir=copy");
@@ -105,7 +105,7 @@ fn a_health_check_decides_until_the_end_of_the_bake() {
     let mut job = start_logged(&server, "job", &format!("put /app/color cyan {DEPLOY} --bake=1h"));
     wait_for_log(&job, "baking");
     write(&server, "broken", "");
-    expect_end(&mut job, 1, "./ready");
+    expect_end(&mut job, 1, "health check command failed");
     fs::remove_file(server.dir().join("broken")).unwrap();
     assert_eq!(folder(&server), "color blue size 1");
 }

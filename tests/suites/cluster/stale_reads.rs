@@ -133,6 +133,15 @@ fn a_member_that_is_cut_off_serves_its_copy_within_the_bound() {
     };
     assert_eq!(run(&[f], "--max-stale=1h"), "old\n");
     assert_eq!(run(&[f, l], "--max-stale=1h"), "new\n", "a current member is preferred");
+    let cache = lone.dir().join("cache");
+    let cached = |member, user| {
+        let cache = format!("--cache={}", cache.display());
+        let line = [user, "run", "/app/", "--max-stale=1h", &cache, "--", "/bin/true"];
+        cluster.command(&[member], &line).status.success()
+    };
+    assert!(!cached(l, "--user=web:wrong"));
+    assert!(!cached(f, "--user=web:pw"), "after a denial, a stale member grants no access");
+    assert!(cached(l, "--user=web:pw") && cached(f, "--user=web:pw"));
     fs::write(lone.dir().join("in"), "{{ key('/app/a') }}").unwrap();
     let rendered = || fs::read_to_string(lone.dir().join("out")).unwrap();
     spawn(lone, "render in - --max-stale=1s").wait_for_line("no data within --max-stale");
