@@ -120,7 +120,9 @@ pub fn recall(api: &ApiContext, responded: &BTreeSet<MemberId>, keys: &KeyRange)
         let is_own = id == api.published.identity.member_id;
         match names.of_peer(id, keys).filter(|_| !is_cut_off && !is_own) {
             Some(mut requests) => {
-                requests.iter_mut().for_each(|request| request.watcher.member.clone_from(&name));
+                for request in &mut requests {
+                    request.watcher.member.clone_from(&name);
+                }
                 missing.requests.append(&mut requests);
             }
             None => missing.unknown_members.extend(member.map(|_| name)),

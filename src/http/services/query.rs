@@ -64,6 +64,7 @@ impl Selection {
 
 /// A parsed request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a parameter")]
 pub struct ServicesQuery {
     /// What to return.
     pub selection: Selection,

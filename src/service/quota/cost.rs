@@ -70,7 +70,7 @@ impl<'a> WriteCost<'a> {
     /// Returns the cost of a change whose trial also holds the previous values.
     pub fn of_trial(state: &State, change: &'a TrialChange) -> WriteCost<'a> {
         let mut cost = WriteCost { other_operations: change.writes.len(), ..WriteCost::default() };
-        cost.bytes = change.kept_keys.iter().map(|key| key.len()).sum();
+        cost.bytes = change.kept_keys.iter().map(bytes::Bytes::len).sum();
         for TrialWrite { put, is_deletion, .. } in &change.writes {
             let growth = cost.add_put(state, put);
             // As with other deletions, a full store must be able to free space.

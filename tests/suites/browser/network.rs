@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{browser::Browser, page::Page};
 
-const SCRIPT: &str = r#"{
+const SCRIPT: &str = r"{
     const realFetch = fetch, lost = () => new TypeError('Failed to fetch');
     window.network = { streams: new Set(), expired: new Set() };
 
@@ -56,7 +56,7 @@ const SCRIPT: &str = r#"{
         network.isDown = true;
         for (const stream of network.streams) stream.cut();
     };
-}"#;
+}";
 
 /// What happens to a write.
 #[derive(Clone, Copy, Debug)]

@@ -70,9 +70,9 @@ fn upgraded_and_restored_clusters_raise_themselves_and_can_go_back() {
     };
     for is_restored in [false, true] {
         if is_restored {
-            restore(&mut server, "0.5.db")
+            restore(&mut server, "0.5.db");
         } else {
-            upgrade(&mut server)
+            upgrade(&mut server);
         }
         wait_for(&server, "cluster-version status", "is 0.5");
         assert!(server.terminate().success());

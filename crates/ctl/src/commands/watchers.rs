@@ -173,7 +173,9 @@ impl Report for WatcherList<'_> {
             text.line(&format!(
                 "Named: {applied} applied, {pending} pending, {rejected} rejected."
             ));
-            lock_obstacles(named).iter().for_each(|line| text.line(&format!("Blocked: {line}.")));
+            for line in lock_obstacles(named) {
+                text.line(&format!("Blocked: {line}."));
+            }
         }
         for trial in &self.0.trials {
             text.line(&describe_trial(trial));

@@ -32,10 +32,11 @@ mod v3;
 
 use bytes::Bytes;
 use callboard::command::{
-    AlarmKind, AuthChange, Command, MemberChange, TokenHash, TrackingChange, V3Command, V3Op,
+    AlarmKind, AuthChange, Command, MemberChange, TokenHash, TrackingChange, TrialCommand, TrialOp,
+    V3Command, V3Op,
 };
 use callboard::storage::mvcc::State;
-use callboard::types::{LeaseId, MemberId, Revision};
+use callboard::types::{LeaseId, MemberId, Revision, TrialId};
 use test_support::random::Random;
 
 pub use users::{ROLE, USER};
@@ -147,8 +148,9 @@ impl Generator {
                 Command::RaiseRevision { caller: self.caller(state), revision }
             };
             // The simulation of deployments covers trials.
-            0, Command::RaiseClusterVersionV0_10 | Command::Trial(_) => {
-                Command::RaiseClusterVersionV0_10
+            0, Command::RaiseClusterVersionV0_10 => Command::RaiseClusterVersionV0_10;
+            0, Command::Trial(_) => {
+                Command::Trial(TrialCommand { caller: None, id: TrialId(1), op: TrialOp::Renew })
             };
             // This changes no state.
             0, Command::RevokeToken { .. } => Command::RevokeToken { token: TokenHash([1; 32]) };

@@ -30,6 +30,7 @@ pub struct Start {
     pub is_restart: bool,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "each belongs to another task")]
 pub struct Process {
     pub id: u64,
     pub instance: usize,
@@ -111,7 +112,7 @@ impl Process {
         if let Input::Read(keys) = &input {
             self.latest = keys.content.clone().expect("all values are usable");
         }
-        let effects = self.engine.handle(now - self.started, input);
+        let effects = self.engine.handle(now.saturating_sub(self.started), input);
         self.distribute(effects);
     }
 
@@ -150,7 +151,7 @@ impl Process {
         scenario: &Scenario,
         random: &mut Random,
     ) {
-        if self.engine.deadline().is_some_and(|at| at <= now - self.started) {
+        if self.engine.deadline().is_some_and(|at| at <= now.saturating_sub(self.started)) {
             self.handle(now, Input::Tick);
         }
         for _ in 0..8 {
@@ -240,7 +241,9 @@ impl Process {
             let ticket = *self.ticket.get_or_insert_with(|| cluster.join());
             let mut position = Position::Waiting(String::new());
             if cluster.renew(ticket) {
-                self.inbox.push_back(Input::LeaseRenewed(cluster.now + QUEUE_TTL - self.started));
+                self.inbox.push_back(Input::LeaseRenewed(
+                    (cluster.now + QUEUE_TTL).saturating_sub(self.started),
+                ));
                 position = cluster.position(ticket, scenario.holders_max);
             } else {
                 self.ticket = None;

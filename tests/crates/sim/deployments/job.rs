@@ -71,13 +71,13 @@ impl Job {
 
     /// Handles SIGTERM.
     pub fn cancel(&mut self, now: Duration) {
-        self.procedure.cancel(now - self.started);
+        self.procedure.cancel(now.saturating_sub(self.started));
     }
 
     /// Renews the trial, and sends a request or receives a response. `cluster` is `None` while it cannot be
     /// reached.
     pub fn step(&mut self, now: Duration, mut cluster: Option<&mut Cluster>, random: &mut Random) {
-        let elapsed = now - self.started;
+        let elapsed = now.saturating_sub(self.started);
         if let Some(cluster) = &mut cluster
             && self.renewed.is_some_and(|at| now >= at + RENEWAL_INTERVAL)
         {

@@ -160,10 +160,12 @@ impl ProgramTarget<'_> {
             let result = check.check_within(CHECK_TIMEOUT).await;
             let failure = result.err().map(|cause| format!("{check} failed: {cause}"));
             // Failures are expected while the program starts.
-            if failure.is_none() {
-                interval = CHECK_INTERVAL;
-            } else if interval == CHECK_INTERVAL && failure != last_failure {
-                failure.iter().for_each(|failure| self.context.note(failure));
+            match &failure {
+                None => interval = CHECK_INTERVAL,
+                Some(text) if interval == CHECK_INTERVAL && failure != last_failure => {
+                    self.context.note(text);
+                }
+                Some(_) => {}
             }
             link.report(failure.clone().map_or(Condition::Ready, Condition::Unready));
             last_failure = failure;

@@ -83,6 +83,15 @@ pub fn is_undecided(watcher: &NamedWatcher) -> bool {
     watcher.state == Verdict::Pending && !watcher.had_applied && watcher.is_there()
 }
 
+/// Returns how many watchers must apply the change.
+pub fn expected_count(applied_by: AppliedBy, report: &Report) -> usize {
+    let AppliedBy::Count(count) = applied_by else {
+        let undecided = report.named.watchers.iter().filter(|it| is_undecided(it));
+        return (report.named.applied + undecided.count()).max(1);
+    };
+    count
+}
+
 fn identity(watcher: &NamedWatcher) -> (String, String) {
     (watcher.name.clone(), watcher.user.clone())
 }
@@ -95,7 +104,7 @@ impl Roster {
     /// Records a report that has arrived `now`, about a write that began at `written`.
     pub fn observe(&mut self, now: Duration, written: Duration, report: &Report) {
         let named = &report.named;
-        let is_after_write = |seconds: f64| duration(seconds) <= now - written;
+        let is_after_write = |seconds: f64| duration(seconds) <= now.saturating_sub(written);
         for watcher in &named.stopped {
             let known = self.awaited.remove(&identity(watcher));
             let has_applied = watcher.had_applied || known.is_some_and(|it| it.has_applied);
@@ -176,15 +185,6 @@ impl Roster {
         let has_crashed =
             |it: &&Awaited| it.was_killed || (it.may_have_crashed() && it.is_gone(now));
         self.awaited.values().filter(has_crashed).map(|awaited| &awaited.last).collect()
-    }
-
-    /// Returns how many watchers must apply the change.
-    pub fn expected(&self, applied_by: AppliedBy, report: &Report) -> usize {
-        let AppliedBy::Count(count) = applied_by else {
-            let undecided = report.named.watchers.iter().filter(|it| is_undecided(it));
-            return (report.named.applied + undecided.count()).max(1);
-        };
-        count
     }
 
     /// Returns the watchers that hold up the change, although the last report lacks them.

@@ -10,7 +10,7 @@ use callboard_common::{
 
 use super::{
     Inspection, Procedure, Report, ReportQuery, Step,
-    roster::{Pace, Roster, Standing},
+    roster::{Pace, Roster, Standing, expected_count},
     text,
 };
 use crate::{
@@ -113,7 +113,7 @@ impl Procedure {
     fn track_progress(&mut self, report: &Report, standing: Standing) {
         let (wait, now, timeout) = (&mut self.wait, self.now, self.policy.timeout);
         self.progress =
-            text::progress(&report.named, wait.roster.expected(self.policy.applied_by, report));
+            text::progress(&report.named, expected_count(self.policy.applied_by, report));
         if wait.pace.observe(now, &report.named) {
             self.notes.push(self.progress.clone());
         }
@@ -121,8 +121,8 @@ impl Procedure {
         wait.deadline = wait.deadline.max(advanced + timeout);
         if standing == Standing::Paused {
             let last_report = wait.report.as_ref().map_or(self.step_began, |(_, at)| *at);
-            wait.deadline =
-                (wait.deadline + (now - last_report)).min(advanced + timeout + PAUSE_MAX);
+            wait.deadline = (wait.deadline + now.saturating_sub(last_report))
+                .min(advanced + timeout + PAUSE_MAX);
             if let Some(note) = text::long_absences(report)
                 && !mem::replace(&mut wait.has_paused, true)
             {

@@ -144,7 +144,7 @@ impl Rollout {
         let mut may_apply = false;
         match (stage, ticket) {
             (Stage::Applied | Stage::Unhealthy(_) | Stage::Edited(_), _) => {
-                self.set_record(None, effects)
+                self.set_record(None, effects);
             }
             (Stage::Rejected(_), _) => self.record_attempt(keys, None, effects),
             // Its rejection holds back the others, so a repetition needs no lock.
