@@ -105,6 +105,38 @@ fn a_condition_rejects_a_string_that_means_false() {
 }
 
 #[test]
+fn a_string_is_not_compared_with_a_number_or_a_boolean() {
+    let server = Server::start(&[]);
+    for pair in ["/min 3", "/debug false", "/services/web/a 10.0.0.1:80"] {
+        succeed(&server, &format!("put {pair}"));
+    }
+    for (expression, expected) in [
+        ("key('/min') > 5", Err("| int")),
+        ("'few' if service('web') | length < key('/min')", Err("| int")),
+        ("not(key('/min'))<=2.5", Err("| float")),
+        ("key('/min') == 3", Err("| int")),
+        ("1 and key('/debug') != false", Err("| bool")),
+        ("service('web') | selectattr('port', 'eq', '80') | list", Err("| int")),
+        ("keys('/min') == [] and key('/min') is gt 5", Err("| int")),
+        ("service('web')[0].prot == 80", Err("undefined")),
+        ("key('/min') | int > 5", Ok("False")),
+        ("key('/debug') | bool == false", Ok("True")),
+        ("key('/min') == '3' and key('/min') != 4 and key('/missing', 0) == 0", Ok("True")),
+        ("[1<2, 2<=2, 1>2, 1>=2, 1!=1, 'b'>'a'] | map('int') | join", Ok("110001")),
+        ("1 < 2 < 3 and (1 > 2)==(1 + 2 > -4 | abs) and not 1 == 2", Ok("True")),
+        ("dict(a=1 in [1] == [1], b=1 not in [2], c={1: 2 == 2}[1]) | length", Ok("3")),
+    ] {
+        let output =
+            run_with_input(&server, &["render", "-", "-"], format!("{{{{ {expression} }}}}"));
+        let is_expected = match expected {
+            Ok(text) => output.status == 0 && output.stdout == text,
+            Err(remedy) => output.status == 3 && output.stderr.contains(remedy),
+        };
+        assert!(is_expected, "{expression}: {output:?}");
+    }
+}
+
+#[test]
 fn a_shell_reads_a_quoted_value_back() {
     let server = Server::start(&[]);
     for value in

@@ -1,9 +1,10 @@
 //! Rejects conditions on strings such as `"false"`, which Jinja treats as true.
 //!
 //! The engine has no hook for truth tests. Each operand that it would test is therefore passed
-//! through a filter, which is inserted into the source without changing its line numbers.
+//! through a filter, which is inserted into the source without changing its line numbers. Each
+//! comparison likewise becomes a call of a function in [`comparisons`].
 
-use std::ops::Range;
+use std::{mem, ops::Range};
 
 use minijinja::{
     Environment, Value,
@@ -11,7 +12,7 @@ use minijinja::{
     syntax::SyntaxConfig,
 };
 
-use super::filters::check_condition;
+use super::{comparisons, filters::check_condition};
 
 const FILTER: &str = "_condition";
 
@@ -20,8 +21,8 @@ pub fn add_to(environment: &mut Environment<'_>) {
     environment.add_filter(FILTER, |value: Value| check_condition(&value).map(|()| value));
 }
 
-/// Returns the source with a check of each tested operand. An invalid source is returned as it is,
-/// so that the engine's error quotes what the user has written.
+/// Returns the source with a check of each tested operand and comparison. An invalid source is returned
+/// as it is, so that the engine's error quotes what the user has written.
 pub fn guard(source: &str, syntax: &SyntaxConfig) -> String {
     if machinery::parse(source, "", syntax.clone()).is_err() {
         return source.to_owned();
@@ -31,10 +32,22 @@ pub fn guard(source: &str, syntax: &SyntaxConfig) -> String {
         Some((token, span.start_offset as usize..span.end_offset as usize))
     });
     let mut insertions = Vec::new();
-    for operand in tested_operands(&tokens.collect::<Vec<_>>()) {
-        insertions.push((operand.start, " (".to_owned()));
-        insertions.push((operand.end, format!(")|{FILTER} ")));
+    for Operand { span, is_tested, operators } in operands(&tokens.collect::<Vec<_>>()) {
+        if is_tested {
+            insertions.push((span.start, " (".to_owned()));
+            insertions.push((span.end, format!(")|{FILTER} ")));
+        }
+        // A chain such as `a < b < c` stays as it is.
+        if let [operator] = &operators[..]
+            && &source[operator.clone()] != "in"
+        {
+            insertions.push((span.start, format!(" {}(", comparisons::FUNCTION)));
+            insertions.push((operator.start, ",'".to_owned()));
+            insertions.push((operator.end, "',".to_owned()));
+            insertions.push((span.end, ")".to_owned()));
+        }
     }
+    // At one offset, this order puts the call inside the parentheses of the filter.
     insertions.sort();
     let mut guarded = String::new();
     let mut copied = 0;
@@ -45,11 +58,21 @@ pub fn guard(source: &str, syntax: &SyntaxConfig) -> String {
     guarded + &source[copied..]
 }
 
+/// An expression between `and`, `or`, `not` and the like.
+struct Operand {
+    span: Range<usize>,
+    /// Whether the engine tests its truth.
+    is_tested: bool,
+    /// Its comparison operators outside of brackets, including `in`.
+    operators: Vec<Range<usize>>,
+}
+
 /// The state of the scan within one tag or pair of brackets.
 #[derive(Default)]
 struct Level {
     /// The part of the current operand of `and`, `or` or `not` that has been scanned.
     operand: Option<Range<usize>>,
+    operators: Vec<Range<usize>>,
     /// Whether the operand is part of the expression after `if` or `elif`.
     is_condition: bool,
     is_negated: bool,
@@ -62,17 +85,18 @@ impl Level {
         self.operand.get_or_insert(span.clone()).end = span.end;
     }
 
-    /// Ends the current operand, and returns it if its truth is tested.
-    fn end_operand(&mut self) -> Option<Range<usize>> {
-        let is_tested = std::mem::take(&mut self.is_negated) || self.is_condition;
-        self.operand.take().filter(|_| is_tested)
+    /// Ends the current operand, and returns it if there is one.
+    fn end_operand(&mut self) -> Option<Operand> {
+        let is_tested = mem::take(&mut self.is_negated) || self.is_condition;
+        let operators = mem::take(&mut self.operators);
+        self.operand.take().map(|span| Operand { span, is_tested, operators })
     }
 }
 
-/// Finds the operands of `if`, `elif` and `not`, and the left operands of `and`. Outside of a
-/// condition, `or` selects a default, and `"0"` is as good a value as any.
-fn tested_operands(tokens: &[(Token<'_>, Range<usize>)]) -> Vec<Range<usize>> {
-    let mut tested = Vec::new();
+/// Finds all operands. The tested ones are those of `if`, `elif` and `not`, and the left operands of
+/// `and`. Outside of a condition, `or` selects a default, and `"0"` is as good a value as any.
+fn operands(tokens: &[(Token<'_>, Range<usize>)]) -> Vec<Operand> {
+    let mut found = Vec::new();
     let mut outer = Vec::new();
     let mut level = Level::default();
     for (index, (token, span)) in tokens.iter().enumerate() {
@@ -88,34 +112,44 @@ fn tested_operands(tokens: &[(Token<'_>, Range<usize>)]) -> Vec<Range<usize>> {
             Token::Ident("in") if level.is_loop_target => level = Level::default(),
             Token::Ident("not") if level.operand.is_none() => level.is_negated = true,
             Token::Ident("and") => {
-                tested.extend(level.operand.take());
-                level.is_negated = false;
+                let left = level.end_operand();
+                found.extend(left.map(|operand| Operand { is_tested: true, ..operand }));
             }
-            Token::Ident("or") => tested.extend(level.end_operand()),
+            Token::Ident("or") => found.extend(level.end_operand()),
             Token::Ident("recursive") if is_last && level.operand.is_some() => {}
             Token::Ident("if" | "else") | Token::Comma | Token::Colon | Token::Assign => {
-                tested.extend(level.end_operand());
+                found.extend(level.end_operand());
                 level.is_condition = matches!(token, Token::Ident("if"));
+            }
+            Token::Eq
+            | Token::Ne
+            | Token::Lt
+            | Token::Lte
+            | Token::Gt
+            | Token::Gte
+            | Token::Ident("in") => {
+                level.extend(span);
+                level.operators.push(span.clone());
             }
             // These unpack arguments.
             Token::Mul | Token::Pow if level.operand.is_none() => {}
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
                 level.extend(span);
-                outer.push(std::mem::take(&mut level));
+                outer.push(mem::take(&mut level));
             }
             Token::ParenClose | Token::BracketClose | Token::BraceClose => {
-                tested.extend(level.end_operand());
+                found.extend(level.end_operand());
                 level = outer.pop().unwrap_or_default();
                 level.extend(span);
             }
             Token::VariableStart | Token::VariableEnd | Token::BlockStart | Token::BlockEnd => {
-                tested.extend(level.end_operand());
+                found.extend(level.end_operand());
                 level = Level::default();
             }
             _ => level.extend(span),
         }
     }
-    tested
+    found
 }
 
 #[cfg(test)]
@@ -125,7 +159,7 @@ mod tests {
     #[test]
     fn only_tested_operands_are_guarded() {
         for marked in [
-            "{% if <a> %}é{% elif <b == c> or <d> -%}{% else %}{% endif %}",
+            "{% if <a> %}é{% elif <b + c> or <d> -%}{% else %}{% endif %}",
             "{{ a or b }}{{ <a> and b }}{{ not <a> }}{{ not not <a> or b }}",
             "{{ a if <b is not none> else c }}{{ a not in b }}{{ a.if }}{{ a.not }}",
             "{% if not <(<a> and b)> and <f(c, d=e if <g>)[1:2]> %}{% endif %}",

@@ -1,5 +1,6 @@
 //! `callboard render`: renders a file from a template and keys, and keeps it up to date.
 
+mod comparisons;
 mod conditions;
 mod filters;
 mod functions;

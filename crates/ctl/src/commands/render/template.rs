@@ -24,7 +24,7 @@ use minijinja::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    conditions,
+    comparisons, conditions,
     filters::{self, failed},
     functions::{self, Fetch, Purpose},
 };
@@ -155,6 +155,7 @@ fn new_environment(directory: PathBuf) -> Result<Environment<'static>, Error> {
         let source = load_included(&directory, name)?;
         Ok(source.map(|source| conditions::guard(&source, &syntax)))
     });
+    comparisons::add_to(&mut environment);
     conditions::add_to(&mut environment);
     filters::add_to(&mut environment);
     Ok(environment)

@@ -13,8 +13,7 @@ use minijinja::{
 };
 use minijinja_contrib::pycompat;
 
-pub use self::arguments::{Binary, check_condition, failed};
-use self::arguments::{parse_bool, require_defined};
+pub use self::arguments::{Binary, check_condition, failed, parse_bool, require_defined};
 
 /// Adds the filters, and Python's string and dictionary methods.
 pub fn add_to(environment: &mut Environment<'_>) {
