@@ -60,6 +60,8 @@ fn a_misspelled_attribute_fails_wherever_it_is_used() {
         "web | groupby('NAME') | length",
         "{'a': [web[0].NAME]}",
         "[web[0].NAME] | string",
+        "service('web', tag=web[0].NAME) | length",
+        "service('web', tag=[web[0].NAME]) | length",
         "'{}'.format(web[0].NAME)",
     ] {
         assert_eq!(render(&expression.replace("NAME", "port")).status, 0, "{expression}");
@@ -221,6 +223,8 @@ fn queries_of_other_tools_fail_if_they_find_nothing() {
         ("folder('/members/a?/port')", Err(r#"keys("/members/")"#)),
         ("service('tag.web')", Err(r#"service("web", tag="tag")"#)),
         ("service('db@dc1|passing')", Err(r#"service("db")"#)),
+        ("service('web-*')", Err("services()")),
+        ("service('web-*', literal=true)", Ok("0")),
         ("keys('/members/*', literal=true)", Ok("0")),
         ("service('tag.web', literal=true)", Ok("0")),
         ("keys('/hosts/*')", Ok("1")),

@@ -12,12 +12,12 @@ use callboard_client::{
 };
 use callboard_common::services::{DRAINS_NAME, Instance};
 use minijinja::{
-    Environment, Error, ErrorKind, Value,
+    Environment, Error, ErrorKind, State, Value,
     value::{Kwargs, Rest, ValueKind},
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::filters::{Binary, failed};
+use super::filters::{Binary, failed, require_defined};
 use crate::{
     commands::services::{check_name, drain_folders, folder_of, parse_drains},
     keys::folders::{folder_prefix, range_of},
@@ -186,6 +186,12 @@ impl KeyReader {
         let folder = folder_of(prefix, name);
         let keys = self.fetch(range_of(&folder), Purpose::Content)?;
         if keys.is_empty() && !is_literal {
+            if name.contains(['*', '?']) {
+                return Err(failed(format!(
+                    "there is no service named {name:?}, because * and ? are not wildcards; loop \
+                     over services(), or add literal=true if that is its name"
+                )));
+            }
             self.reject_consul_query(name)?;
         }
         let mut drains = Vec::new();
@@ -253,7 +259,11 @@ pub fn add_to(
     environment.add_function("services", move || {
         reader.get(Query::Services).map(Option::unwrap_or_default)
     });
-    environment.add_function("service", move |name: String, named: Kwargs| {
+    environment.add_function("service", move |state: &State, name: String, named: Kwargs| {
+        // An undefined tag would select all instances.
+        if named.has("tag") {
+            require_defined(state, &named.peek::<Value>("tag")?)?;
+        }
         let tags: Vec<String> = match named.get::<Option<Value>>("tag")? {
             Some(list) if matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) => {
                 list.try_iter()?.map(|tag| tag.to_string()).collect()
