@@ -252,3 +252,23 @@ fn a_second_file_is_not_taken_for_the_folder() {
     assert_eq!(run(&server, &["get", "", "--prefix"]).stdout, "");
     assert_eq!(run(&server, &["apply", "base.yaml", "prod.yaml/"]).status, 0);
 }
+
+#[test]
+fn a_doubtful_file_is_stored_only_on_request() {
+    let server = Server::start(&[]);
+    for (name, text) in [
+        ("variable.env", "URL=postgres://app:${PASSWORD}@db\n"),
+        ("profiles.properties", "db=test\n#---\nspring.config.activate.on-profile=prod\ndb=prod\n"),
+        ("quotes.properties", "db=\"prod\"\n"),
+    ] {
+        fs::write(server.dir().join(name), text).unwrap();
+        for command in ["apply", "import"] {
+            let output = run(&server, &[command, name, "/app/"]);
+            assert!(output.status == 3 && output.stderr.contains("--as-written"), "{output:?}");
+        }
+        assert_eq!(printed(&server, &["get", "/app/", "--prefix"]), "");
+        assert_eq!(run(&server, &["apply", name, "/accepted/", "--as-written"]).status, 0);
+    }
+    fs::write(server.dir().join("merged.env"), "A=1\nA='${B}'\n").unwrap();
+    assert_eq!(run(&server, &["apply", "merged.env", "/app/"]).status, 0);
+}

@@ -86,6 +86,8 @@ pub struct Document {
     pub leased: usize,
     /// Whether the document is a dump from another tool, whose names are full keys.
     pub is_dump: bool,
+    /// Whether a warning says that the entries may not be what the author has intended.
+    pub is_doubtful: bool,
 }
 
 impl Document {

@@ -30,6 +30,9 @@ pub struct SourceOptions {
     /// Leave out the entries of a directory that represent no key, and the leased keys of a dump
     #[arg(long)]
     allow_skipped: bool,
+    /// Accept a file that causes warnings, such as for a `$NAME` that is not expanded
+    #[arg(long)]
+    as_written: bool,
 }
 
 impl SourceOptions {
@@ -138,6 +141,10 @@ pub fn load(
         .map_err(|error| CommandError::input(error.describe(&name)))?;
     for warning in warnings {
         context.note(warning.describe(&name));
+    }
+    if document.is_doubtful && !options.as_written {
+        return Err(CommandError::input(format!("{name} may not have the intended values"))
+            .with_hint("nothing was written; correct the file, or pass --as-written"));
     }
     if document.leased > 0 {
         options.skip(context, &[format!("keys that have a lease: {}", document.leased)])?;

@@ -16,7 +16,7 @@ impl Assignments {
             && *earlier != value
         {
             let (name, line) = (name.escape_debug(), problems.line(*first));
-            problems.warn(offset, format_args!("{name} overrides its value from line {line}"));
+            problems.note(offset, format_args!("{name} overrides its value from line {line}"));
         }
         self.0.insert(name.to_owned(), (value, offset));
     }

@@ -118,8 +118,10 @@ fn parse(text: &str, format: DocumentFormat, documents: &[usize]) -> Result<Pars
         DocumentFormat::Properties => Some(properties::read(text, &mut problems)),
         DocumentFormat::Files => unreachable!("a directory is not read as text"),
     };
+    let is_doubtful = problems.is_doubtful;
     let warnings = problems.finish()?;
-    Ok((document.expect("a reader that fails reports an error"), warnings))
+    let document = document.expect("a reader that fails reports an error");
+    Ok((Document { is_doubtful, ..document }, warnings))
 }
 
 /// Whether a top-level line looks like `name=value` or `[table]` rather than YAML.

@@ -36,6 +36,8 @@ pub struct Problems<'a> {
     warnings: Capped,
     /// Ignore problems, because they are in a part that the user did not select.
     pub is_muted: bool,
+    /// Whether there is a warning that is more than a note.
+    pub is_doubtful: bool,
 }
 
 #[derive(Default)]
@@ -67,7 +69,14 @@ impl<'a> Problems<'a> {
     /// Creates an empty collection for a text.
     pub fn new(text: &'a str) -> Problems<'a> {
         let (errors, warnings) = (Capped::default(), Capped::default());
-        Problems { text, line_starts: OnceCell::new(), errors, warnings, is_muted: false }
+        Problems {
+            text,
+            line_starts: OnceCell::new(),
+            errors,
+            warnings,
+            is_muted: false,
+            is_doubtful: false,
+        }
     }
 
     pub fn error(&mut self, offset: usize, message: impl Display) {
@@ -99,7 +108,14 @@ impl<'a> Problems<'a> {
         self.errors.reported.push(Problem { position: None, message: message.to_string() });
     }
 
+    /// Reports text that is valid, but probably does not mean what its author has intended.
     pub fn warn(&mut self, offset: usize, message: impl Display) {
+        self.is_doubtful |= !self.is_muted;
+        self.note(offset, message);
+    }
+
+    /// Reports text that every reader of the format understands in the same way.
+    pub fn note(&mut self, offset: usize, message: impl Display) {
         if !self.is_muted && !self.warnings.omit() {
             self.warnings.reported.push(self.problem(offset, message));
         }
