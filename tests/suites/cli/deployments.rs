@@ -247,6 +247,20 @@ fn run_goes_back_to_the_last_good_values_only_with_a_name() {
 }
 
 #[test]
+fn run_leaves_out_a_key_only_on_request() {
+    let server = start_server(&[]);
+    expect(&server, "put /app/ placeholder", 0, &[]);
+    expect(&server, "run /app/ -- true", 0, &[]);
+    for (name, value) in [("2fa", "on".to_owned()), ("bundle", "x".repeat(140_000))] {
+        write(&server, "app.yaml", &format!("{{color: green, {name}: '{value}'}}"));
+        expect(&server, &format!("import app.yaml /{name}/"), 0, &[]);
+        expect(&server, &format!("run /{name}/ -- true"), 3, &["--allow-skipped"]);
+        expect(&server, &format!("run /{name}/ --restart -- true"), 3, &["--allow-skipped"]);
+        expect(&server, &format!("run /{name}/ --allow-skipped -- true"), 0, &["skipped"]);
+    }
+}
+
+#[test]
 fn run_confirms_nothing_before_the_minimum_uptime() {
     let server = start_server(&[]);
     let line = "run /app/ --restart --watcher=job --min-uptime=1h -- ./program";

@@ -17,6 +17,8 @@ use crate::{
 /// A folder whose keys become variables.
 pub struct Folder {
     pub prefix: Bytes,
+    /// Whether the keys are usable although some cannot become variables.
+    allows_skipped: bool,
     /// Whether a value that cannot become a variable makes the keys unusable, unless it was there before.
     /// A named watcher must not confirm a value that it has skipped.
     is_strict: bool,
@@ -27,8 +29,9 @@ pub struct Folder {
 }
 
 impl Folder {
-    pub fn new(prefix: Bytes, is_strict: bool) -> Folder {
-        Folder { prefix, is_strict, last: RefCell::default(), is_empty: Cell::new(false) }
+    pub fn new(prefix: Bytes, allows_skipped: bool, is_strict: bool) -> Folder {
+        let (last, is_empty) = (RefCell::default(), Cell::new(false));
+        Folder { prefix, allows_skipped, is_strict, last, is_empty }
     }
 }
 
@@ -43,6 +46,9 @@ impl Recipe for Folder {
         let keys = reader.read(&range).await?;
         self.is_empty.set(keys.is_empty());
         let mut variables = Variables::from_keys(&self.prefix, &keys);
+        if !self.allows_skipped {
+            variables = variables.and_then(Variables::require_complete);
+        }
         if let Some(last) = self.last.borrow().as_ref().filter(|_| self.is_strict) {
             variables = variables.and_then(|variables| variables.require_usable(last));
         }

@@ -38,6 +38,9 @@ use crate::{
 pub struct RunArgs {
     /// The folder
     folder: OsString,
+    /// Leave out the keys whose name or value is not valid for a variable
+    #[arg(long)]
+    allow_skipped: bool,
     /// Restart the program when the keys change. The old program and all its descendants exit first
     #[arg(long)]
     restart: bool,
@@ -83,7 +86,8 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     if args.ready_timeout.is_zero() {
         return Err(CommandError::input("--ready-timeout must be greater than zero"));
     }
-    let folder = Folder::new(folder_prefix(&to_bytes(&args.folder)), args.watcher.is_some());
+    let prefix = folder_prefix(&to_bytes(&args.folder));
+    let folder = Folder::new(prefix, args.allow_skipped, args.watcher.is_some());
     args.rolling.check_not_watched(&[range_of(&folder.prefix)])?;
     let source = KeySource::new(context, &args.cache)?;
     let mut instance = Instance::open(context, source, &folder, &args.rolling).await?;

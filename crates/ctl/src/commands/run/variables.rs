@@ -21,6 +21,8 @@ pub struct Variables {
     pub values: BTreeMap<String, OsString>,
     /// Notes for the user about which keys were skipped and why.
     pub notes: Vec<String>,
+    /// The first key whose value the program does not get, and the cause.
+    first_skipped: Option<String>,
     /// The values that cannot be passed to a program, by the notes that name their keys.
     unusable: BTreeMap<String, Bytes>,
 }
@@ -41,7 +43,12 @@ impl Variables {
         for key in keys {
             let key_name = shown(&key.key);
             let Some(name) = variable_name(&key.key[folder.len()..]) else {
-                variables.notes.push(format!("skipped {key_name}: not a valid variable name"));
+                let note = format!("{key_name}: not a valid variable name");
+                variables.notes.push(format!("skipped {note}"));
+                // Some tools create a key for the folder itself.
+                if key.key != folder {
+                    variables.first_skipped.get_or_insert(note);
+                }
                 continue;
             };
             if !is_valid_variable(&name, &key.value) {
@@ -49,6 +56,7 @@ impl Variables {
                     if key.value.contains(&0) { "contains a NUL byte" } else { "is too long" };
                 let note = format!("{key_name}: its value {cause}");
                 variables.notes.push(format!("skipped {note}"));
+                variables.first_skipped.get_or_insert_with(|| note.clone());
                 variables.unusable.insert(note, key.value.clone());
                 continue;
             }
@@ -73,6 +81,15 @@ impl Variables {
             )));
         }
         Ok(variables)
+    }
+
+    /// Fails if a key has not become a variable.
+    pub fn require_complete(self) -> Result<Variables, CommandError> {
+        match self.first_skipped {
+            Some(cause) => Err(CommandError::input(cause)
+                .with_hint("--allow-skipped runs the program without such keys")),
+            None => Ok(self),
+        }
     }
 
     /// Fails if a value cannot be passed to the program, unless `earlier` has it too.
