@@ -116,6 +116,12 @@ pub struct NamedWatcher {
     /// The time since an earlier process with this name has vanished without notice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_seconds: Option<f64>,
+    /// Whether it is acting on a change, which may be later than the one in question.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_busy: bool,
+    /// How often its process has become unhealthy after a confirmation.
+    #[serde(default)]
+    pub failed_checks: u64,
     /// Why it is pending, if it has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_reason: Option<String>,

@@ -105,6 +105,7 @@ fn process_status(request: &ConfirmRequest) -> ProcessStatus {
     ProcessStatus {
         queue: (!request.lock.is_empty()).then(place).map(Box::new),
         is_unhealthy: request.unhealthy,
+        failed_checks: request.failed_checks,
         id: request.process,
         sequence: request.sequence,
         is_busy: request.busy,

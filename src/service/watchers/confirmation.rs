@@ -34,6 +34,8 @@ pub struct ProcessStatus {
     pub queue: Option<Box<QueuePlace>>,
     /// Whether its health check fails after the confirmation. The rejection says how.
     pub is_unhealthy: bool,
+    /// How often it has become unhealthy.
+    pub failed_checks: u64,
     /// `Some` in its last call.
     pub exit: Option<ProcessExit>,
 }

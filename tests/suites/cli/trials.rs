@@ -8,7 +8,8 @@ use crate::{
     deployments::{
         expect, folder, revision, start_named, start_render, start_server, wait_for_state, write,
     },
-    harness::{eventually, restore_from, run_line, write_script},
+    harness::{BINARY, eventually, prepared, restore_from, run_line, write_script},
+    running,
     verdicts::{DEPLOY, expect_end, release, start_held, start_logged, wait_for_log},
 };
 
@@ -66,10 +67,13 @@ fn a_later_job_replaces_a_trial_at_once_and_inherits_its_way_back() {
 }
 
 #[test]
-fn a_restore_reverts_an_open_trial_and_a_purge_waits_for_it() {
+fn a_restore_reverts_an_open_trial_and_other_commands_refuse_to_ignore_it() {
     let mut server = start_server(&[]);
+    expect(&server, "track /app/", 0, &[]);
     let mut job = start_logged(&server, "job", &format!("put /app/color blue {DEPLOY}"));
     wait_for_log(&job, "OK");
+    write(&server, "app.yaml", "{color: blue, size: 2}");
+    expect(&server, "apply app.yaml /app/", 1, &["/app/color is on trial", "--applied-by"]);
     expect(&server, "track --purge /app/color -y", 1, &["deployment"]);
     expect(&server, "snapshot save state.db", 0, &[]);
     job.kill();
@@ -108,4 +112,22 @@ fn a_health_check_decides_until_the_end_of_the_bake() {
     expect_end(&mut job, 1, "health check command failed");
     fs::remove_file(server.dir().join("broken")).unwrap();
     assert_eq!(folder(&server), "color blue size 1");
+}
+
+#[test]
+fn a_program_that_ends_by_itself_fails_the_bake_and_loses_no_error_output() {
+    let server = start_server(&[]);
+    let script = "until test -e end; do sleep 0.05; done; head -c 120000 /dev/zero >&2";
+    write_script(&server, "service", &format!("#!/bin/sh\n{script}"));
+    // This reader takes longer than `run` waits for a daemon that has inherited the pipe.
+    let reader = "(until test -e end; do sleep 0.05; done; sleep 2; tr -cd '\\0' | wc -c)";
+    let run = format!("{BINARY} run /app/ --restart --watcher=web --min-uptime=0 -- ./service");
+    let run =
+        running::spawn(&mut prepared("sh", &server, &["-c", &format!("{run} 2>&1 | {reader}")]));
+    wait_for_state(&server, "web", "applied");
+    let mut job = start_logged(&server, "job", &format!("put /app/color cyan {DEPLOY} --bake=1h"));
+    wait_for_log(&job, "baking");
+    write(&server, "end", "");
+    expect_end(&mut job, 1, "exit status 0");
+    run.wait_for_line("120000");
 }

@@ -11,16 +11,19 @@ use std::{
 use bytes::Bytes;
 use callboard_client::{
     context::Context, error::CommandError, input::arguments::to_bytes, output::shown,
+    rpc::server_error::ServerErrorKind,
 };
 
 use super::deployment::DeploymentArgs;
 use crate::{
     cluster::delivery::{DeliveryWait, key_parameter, prefix_parameter},
-    deployment::{Change, DeployedKeys, Scope, current_revision, deploy, procedure::PlanKind},
+    deployment::{
+        Change, DeployedKeys, Scope, current_revision, deploy, list_trials, procedure::PlanKind,
+    },
     documents::source::{self, SourceOptions},
     keys::{
         changes::{self, PendingWrite, PlannedChange},
-        folders::folder_prefix,
+        folders::{folder_prefix, range_of},
         kept,
         transactions::{OPERATIONS_MAX, read_keys},
         writer::{OnConflict, warn_of_split},
@@ -92,6 +95,9 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
         return Box::pin(deploy(context, policy, scope, wanted)).await;
     }
     let changes = wanted.find_changes().await?;
+    if !args.dry_run {
+        wanted.check_no_trial(&changes).await?;
+    }
     if changes.is_empty() {
         context.note("no differences");
         return if wait_for_watchers { Box::pin(wanted.wait_unchanged()).await } else { Ok(()) };
@@ -150,6 +156,37 @@ impl Wanted<'_> {
         changes.retain(|change| change.after.is_some() || self.is_pruned(&change.key));
         changes.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(changes)
+    }
+
+    /// Fails if a key matches the file only because of a trial that would outlast `changes`, since the
+    /// cluster may yet revert that.
+    async fn check_no_trial(&self, changes: &[PlannedChange]) -> Result<(), CommandError> {
+        let keys = self.entries.iter().map(|(key, _)| key).chain(&self.pruned);
+        let Some((first, last)) = keys.clone().min().zip(keys.max()) else { return Ok(()) };
+        let range = range_of(&common_folder(first, last));
+        let listing = match list_trials(self.context, &range, i64::MAX).await {
+            // The user may have access only to the keys of the file.
+            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => None,
+            listing => listing?,
+        };
+        let is_changed = |key: &Bytes| changes.binary_search_by(|it| it.key.cmp(key)).is_ok();
+        let is_named = |key: &&Bytes| {
+            self.entries.binary_search_by(|(it, _)| it.cmp(key)).is_ok() || self.is_pruned(key)
+        };
+        for trial in listing.unwrap_or_default().open {
+            if let Some(key) = trial.keys.iter().find(is_named)
+                && !trial.keys.iter().any(is_changed)
+            {
+                let message = format!(
+                    "{} is on trial since revision {}, and may be reverted",
+                    shown(key),
+                    trial.revision
+                );
+                let hint = "nothing was written; wait for that deployment, or replace it with --applied-by";
+                return Err(CommandError::failure(message).with_hint(hint));
+            }
+        }
+        Ok(())
     }
 
     /// On a terminal, suggests `track` and prompts. Returns whether it has prompted.

@@ -27,7 +27,10 @@ use callboard_client::{
 };
 use tokio::time::{sleep_until, timeout};
 
-pub(crate) use self::keys::{DeployedKeys, current_revision};
+pub(crate) use self::{
+    keys::{DeployedKeys, current_revision},
+    trial::list as list_trials,
+};
 use self::{
     procedure::{Event, Plan, PlanKind, Policy, Procedure, Report, ReportQuery, Step},
     signals::Cancellation,

@@ -83,6 +83,11 @@ impl<'a> Attempts<'a> {
                         self.unwritten.replace(Some(OwnChange(attempt)));
                     }
                     ended = link.removals.take() => self.remove(ended).await,
+                    () = link.attempt_reads.take() => {
+                        if let Ok(response) = self.call(self.range()).await {
+                            link.handle(Input::Attempts(Attempts::parse(response)));
+                        }
+                    }
                 }
                 continue;
             };
@@ -131,7 +136,7 @@ impl<'a> Attempts<'a> {
         transaction((!attempt.is_rejected).then_some(condition), put)
     }
 
-    /// Deletes attempts that have ended. The next holder repeats what fails.
+    /// Deletes attempts that have ended. The next change repeats what fails.
     async fn remove(&self, ended: Vec<StoredAttempt>) {
         for StoredAttempt { key, mod_revision, .. } in ended {
             let is_unchanged = TargetUnion::ModRevision(mod_revision);

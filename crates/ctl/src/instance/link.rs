@@ -64,6 +64,7 @@ pub struct Link<C> {
     pub(super) reports: Slot<ConfirmRequest>,
     pub(super) queue: Slot<bool>,
     pub(super) records: Slot<Option<Attempt>>,
+    pub(super) attempt_reads: Slot<()>,
     pub(super) removals: Slot<Vec<StoredAttempt>>,
     /// The watches have received all events up to this revision.
     pub(super) watched_until: Cell<i64>,
@@ -81,6 +82,7 @@ impl<C: Clone + PartialEq> Link<C> {
             reports: Slot::default(),
             queue: Slot::default(),
             records: Slot::default(),
+            attempt_reads: Slot::default(),
             removals: Slot::default(),
             watched_until: Cell::new(0),
         };
@@ -123,6 +125,7 @@ impl<C: Clone + PartialEq> Link<C> {
                 Effect::Report(report) => self.reports.put(report),
                 Effect::Queue(is_queued) => self.queue.put(is_queued),
                 Effect::Record(attempt) => self.records.put(attempt),
+                Effect::ReadAttempts => self.attempt_reads.put(()),
                 Effect::Remove(attempts) => self.removals.put(attempts),
             }
         }

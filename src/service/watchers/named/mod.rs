@@ -125,9 +125,8 @@ fn worst_of(processes: &[NamedRequest], wait: Duration) -> Option<(bool, NamedRe
         request.is_stopped || request.watcher.had_applied || is_replaced(request) || is_forgotten
     };
     let killed = processes.iter().filter(|request| {
-        let has_vanished = request.watcher.absence == Some(AbsenceKind::Closed)
-            && request.watcher.lock != Some(LockState::Waiting);
-        has_vanished && request.process.is_some() && !request.is_stopped && is_replaced(request)
+        let has_waited = request.watcher.lock == Some(LockState::Waiting);
+        request.process.is_some() && !request.is_stopped && !has_waited && is_replaced(request)
     });
     let killed_seconds = killed.map(NamedRequest::absent_seconds).reduce(f64::min);
     let (left, remaining): (Vec<_>, Vec<_>) = processes.iter().partition(|it| has_left(it));

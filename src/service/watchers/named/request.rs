@@ -100,6 +100,8 @@ impl NamedRequest {
             lock: lock.filter(|_| is_running),
             queue: process.and_then(|process| process.queue.clone()).filter(|_| is_running),
             had_applied: has_seen && is_pending && (has_failed || confirmation.rejection.is_none()),
+            is_busy: is_running && process.is_some_and(|process| process.is_busy),
+            failed_checks: process.map_or(0, |process| process.failed_checks),
             pause_seconds: sighting.pause.map(|pause| pause.as_secs_f64()),
             ..NamedWatcher::default()
         };

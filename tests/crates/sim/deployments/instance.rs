@@ -60,6 +60,7 @@ pub struct Process {
     position: Position,
     #[expect(clippy::option_option, reason = "the inner `None` deletes the attempt")]
     record: Option<Option<Attempt>>,
+    wants_attempts: bool,
     removals: Vec<StoredAttempt>,
 }
 
@@ -102,6 +103,7 @@ impl Process {
             ticket: None,
             position: Position::Outside,
             record: None,
+            wants_attempts: false,
             removals: Vec::new(),
         };
         process.distribute(effects);
@@ -138,6 +140,7 @@ impl Process {
                     self.record = Some(attempt);
                     self.inbox.retain(|input| !matches!(input, Input::Recorded));
                 }
+                Effect::ReadAttempts => self.wants_attempts = true,
                 Effect::Remove(ended) => self.removals = ended,
             }
         }
@@ -184,7 +187,7 @@ impl Process {
             (None, Some((values, since))) if now >= *since + STARTUP_TIME => {
                 if has_value(values, "crash") {
                     self.program = None;
-                    Condition::Ended { reason: "exit status 1".to_owned(), is_success: false }
+                    Condition::Ended("exit status 1".to_owned())
                 } else if has_value(values, "sick") {
                     Condition::Unready("status 500".to_owned())
                 } else {
@@ -266,6 +269,9 @@ impl Process {
             Some(attempt) => {
                 let is_stored = cluster.record(&name_of(self.instance), attempt);
                 self.inbox.extend(is_stored.then_some(Input::Recorded));
+            }
+            None if std::mem::take(&mut self.wants_attempts) => {
+                self.inbox.push_back(Input::Attempts(cluster.attempts()));
             }
             None => cluster.remove(&std::mem::take(&mut self.removals)),
         }

@@ -69,10 +69,11 @@ impl Target<Rc<Variables>> for ProgramTarget<'_> {
             } else if last.is_some() {
                 self.context.note(format_args!("the keys have changed; restarting {name}"));
             }
-            if let Some(Run { program, .. }) = last.take()
-                && (self.stop(link, &mut signals).await || program.is_exit_requested())
+            if let Some(mut run) = last.take()
+                && (self.stop(link, &mut signals).await || run.program.is_exit_requested())
             {
-                return exit_with(program.wait().await);
+                run.last_error_line().await;
+                return exit_with(run.program.wait().await);
             }
             order = match self.start(&variables) {
                 Ok(run) => match self.supervise(last.insert(run), link, &mut signals).await {
@@ -87,10 +88,7 @@ impl Target<Rc<Variables>> for ProgramTarget<'_> {
                 },
                 Err(error) => {
                     let error = start_failed(&self.command[0], &error);
-                    link.report(Condition::Ended {
-                        reason: error.message.clone(),
-                        is_success: false,
-                    });
+                    link.report(Condition::Ended(error.message.clone()));
                     result = Err(error);
                     link.next_order().await
                 }
@@ -147,7 +145,7 @@ impl ProgramTarget<'_> {
         link.report(match (run.program.is_signaled(), status.success()) {
             (true, true) => Condition::Stopping,
             (true, false) => Condition::Crashed(reason),
-            (false, is_success) => Condition::Ended { reason, is_success },
+            (false, _) => Condition::Ended(reason),
         });
         Err(run.program.supervise(signals, self.stop_timeout).await)
     }

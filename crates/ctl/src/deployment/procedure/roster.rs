@@ -35,6 +35,11 @@ struct Awaited {
     is_waiting: bool,
     /// Whether one of its processes has vanished since the write, and has been replaced.
     was_killed: bool,
+    /// Whether its health check has failed since its confirmation, even if only between two reports.
+    was_unhealthy: bool,
+    failed_checks: u64,
+    /// When it last had no try of a later change in progress.
+    settled: Duration,
     is_listed: bool,
 }
 
@@ -74,6 +79,8 @@ pub struct Roster {
     awaits_newcomers: bool,
     /// Until when such a replacement is expected.
     vacant_until: Duration,
+    /// The watchers that have applied the change in any of their processes.
+    confirmed: BTreeSet<(String, String)>,
     /// The watchers that have been stopped, so that each makes only one vacancy.
     stopped: BTreeSet<(String, String)>,
 }
@@ -101,15 +108,17 @@ fn duration(seconds: f64) -> Duration {
 }
 
 impl Roster {
-    /// Records a report that has arrived `now`, about a write that began at `written`.
-    pub fn observe(&mut self, now: Duration, written: Duration, report: &Report) {
+    /// Records a report that has arrived `now`, about a write that began at `written`. With
+    /// `bakes`, a watcher that restarts must confirm the change again.
+    pub fn observe(&mut self, now: Duration, written: Duration, bakes: bool, report: &Report) {
         let named = &report.named;
         let is_after_write = |seconds: f64| duration(seconds) <= now.saturating_sub(written);
         for watcher in &named.stopped {
             let known = self.awaited.remove(&identity(watcher));
             let has_applied = watcher.had_applied || known.is_some_and(|it| it.has_applied);
             let ago = watcher.absent_seconds.unwrap_or(0.0);
-            if self.stopped.insert(identity(watcher)) && !has_applied && is_after_write(ago) {
+            let is_vacancy = (bakes || !has_applied) && is_after_write(ago);
+            if self.stopped.insert(identity(watcher)) && is_vacancy {
                 self.awaits_newcomers = true;
                 let rest = ABSENCE_MAX.saturating_sub(duration(ago));
                 self.vacant_until = self.vacant_until.max(now + rest);
@@ -123,7 +132,7 @@ impl Roster {
             awaited.has_applied |= is_cut_in_applied;
             self.awaits_newcomers |= awaited.is_gone(now) && !awaited.has_applied;
         }
-        let is_open = self.awaits_newcomers || !self.is_complete;
+        let is_open = bakes || self.awaits_newcomers || !self.is_complete;
         for watcher in &named.watchers {
             let known = self.awaited.get(&identity(watcher));
             if known.is_none()
@@ -135,7 +144,18 @@ impl Roster {
             // The other members remember only the name of such a watcher, and not its verdict.
             let is_remembered = watcher.absence == Some(AbsenceKind::MemberUnavailable);
             let rest = |ago: f64| watcher.absence_max().saturating_sub(duration(ago));
+            let earlier = known.filter(|it| it.has_applied);
+            let is_trying = watcher.is_busy && watcher.lock != Some(LockState::Waiting);
             let awaited = Awaited {
+                was_unhealthy: earlier.is_some_and(|it| watcher.failed_checks > it.failed_checks),
+                failed_checks: known
+                    .filter(|_| is_remembered)
+                    .map_or(watcher.failed_checks, |it| it.failed_checks),
+                settled: if is_trying {
+                    known.map_or(Duration::ZERO, |it| it.settled)
+                } else {
+                    now
+                },
                 expires: watcher.absent_seconds.map(|ago| now + rest(ago)),
                 has_applied: watcher.state == Verdict::Applied
                     || watcher.had_applied
@@ -148,6 +168,7 @@ impl Roster {
                 last: watcher.clone(),
                 is_listed: true,
             };
+            self.confirmed.extend(awaited.has_applied.then(|| identity(watcher)));
             self.stopped.remove(&identity(watcher));
             self.awaited.insert(identity(watcher), awaited);
         }
@@ -173,8 +194,10 @@ impl Roster {
         };
         let is_all = applied_by == AppliedBy::All;
         let may_lack_some = now < self.vacant_until || !report.unknown_members().is_empty();
-        let awaited = self.awaited.values().filter(|awaited| is_all || awaited.has_applied);
-        let standings = awaited.map(|awaited| awaited.standing(now, bakes));
+        let counts =
+            |id, it: &Awaited| is_all || it.has_applied || (bakes && self.confirmed.contains(id));
+        let awaited = self.awaited.iter().filter(|(id, awaited)| counts(*id, awaited));
+        let standings = awaited.map(|(_, awaited)| awaited.standing(now, bakes));
         standings
             .chain((is_all && may_lack_some).then_some(Standing::Paused))
             .fold(of_count, Ord::max)
@@ -185,6 +208,18 @@ impl Roster {
         let has_crashed =
             |it: &&Awaited| it.was_killed || (it.may_have_crashed() && it.is_gone(now));
         self.awaited.values().filter(has_crashed).map(|awaited| &awaited.last).collect()
+    }
+
+    /// Returns the watchers whose health check has failed since their confirmation.
+    pub fn unhealthy(&self) -> Vec<&NamedWatcher> {
+        self.awaited.values().filter(|it| it.was_unhealthy).map(|it| &it.last).collect()
+    }
+
+    /// Whether each watcher that has applied the change has been without a try in progress since `time`.
+    /// A try of a later change hides whether this one still works.
+    pub fn has_settled_since(&self, time: Duration) -> bool {
+        let mut applied = self.awaited.values().filter(|it| it.has_applied && it.is_listed);
+        applied.all(|awaited| awaited.settled >= time)
     }
 
     /// Returns the watchers that hold up the change, although the last report lacks them.

@@ -89,11 +89,11 @@ impl Procedure {
             return self.fail(CommandError::failure(message));
         }
         let (wait, bakes) = (&mut self.wait, !self.policy.bake.is_zero());
-        wait.roster.observe(now, self.write_began.unwrap_or_default(), &report);
-        let crashed = wait.roster.crashed(now);
-        if bakes && !crashed.is_empty() {
-            let message =
-                format!("{} has vanished after revision {revision}", text::names(&crashed));
+        wait.roster.observe(now, self.write_began.unwrap_or_default(), bakes, &report);
+        let (crashed, unhealthy) = (wait.roster.crashed(now), wait.roster.unhealthy());
+        let failures = [(crashed, "vanished"), (unhealthy, "failed a health check")];
+        if let Some((who, what)) = failures.iter().find(|(who, _)| bakes && !who.is_empty()) {
+            let message = format!("{} has {what} after revision {revision}", text::names(who));
             return self.fail(CommandError::failure(message));
         }
         let standing = wait.roster.standing(now, self.policy.applied_by, bakes, &report);
@@ -103,10 +103,12 @@ impl Procedure {
             // A report takes seconds while a member does not respond, and shows its beginning.
             return self.keep_waiting(self.step_began < self.wait.deadline, None);
         }
-        if self.bake_end() <= self.step_began || !bakes {
+        let baked = self.bake_end();
+        if !bakes || (baked <= self.step_began && self.wait.roster.has_settled_since(baked)) {
             return Step::Inspect;
         }
-        self.keep_waiting(true, None)
+        let problem = "a watcher has not finished its try of a later change".to_owned();
+        self.keep_waiting(self.step_began < self.wait.deadline, Some(problem))
     }
 
     /// Moves the deadline if the change has advanced, or if the job waits for absent watchers.

@@ -115,10 +115,7 @@ pub enum Condition {
     /// The program has exited, and `Ended` follows with the reason.
     Exiting,
     /// The program has exited by itself, or could not be started.
-    Ended {
-        reason: String,
-        is_success: bool,
-    },
+    Ended(String),
     /// The program has failed after a signal that was meant for it.
     Crashed(String),
     /// The command has been told to exit.
@@ -136,6 +133,8 @@ pub enum Input<C> {
     /// The result of [`Effect::Read`].
     Read(KeyState<C>),
     Target(Condition),
+    /// The result of [`Effect::ReadAttempts`].
+    Attempts(Vec<StoredAttempt>),
     /// The position in the queue, and the name of the instance's key there.
     Moved {
         position: Position,
@@ -185,6 +184,8 @@ pub enum Effect<C> {
     /// Store the instance's attempt, or delete it. One with a ticket requires that the key in the queue
     /// still exists.
     Record(Option<Attempt>),
+    /// Read all attempts. Nothing needs to follow if that fails.
+    ReadAttempts,
     /// Delete the attempts of other instances, unless they have been written again.
     Remove(Vec<StoredAttempt>),
 }

@@ -43,9 +43,9 @@ enum Stage {
 /// Why the command exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Exit {
-    /// It was told to, or its program has ended successfully.
+    /// A signal has told it to.
     Stopped,
-    /// Its program has failed with keys that it has confirmed or skipped.
+    /// Its program has ended with keys that it has confirmed or skipped.
     Crashed(String),
     /// It rejects the keys, and has nothing to go back to.
     Rejected,
@@ -68,6 +68,8 @@ pub struct Engine<C> {
     cached: Option<C>,
     /// The failure of the latest keys, if the target no longer has them.
     failure: Option<Failure>,
+    /// How often a confirmed target has become unhealthy.
+    failed_checks: u64,
     /// The revision that was last written to the cache.
     accepted: i64,
     rollout: Option<Rollout>,
@@ -92,6 +94,7 @@ impl<C: Clone + PartialEq> Engine<C> {
             good: None,
             cached: cached.filter(|_| policy.name.is_some()),
             failure: None,
+            failed_checks: 0,
             accepted: 0,
             rollout: rollout.map(|(lock, name)| Rollout::new(lock, name)),
             reporter: Reporter::default(),
@@ -100,21 +103,24 @@ impl<C: Clone + PartialEq> Engine<C> {
             policy,
         };
         engine.begin(installed, &attempts);
-        let effects = engine.handle(Duration::ZERO, Input::Tick);
+        let effects = engine.handle(Duration::ZERO, Input::Attempts(attempts));
         (engine, effects)
     }
 
-    /// Orders the first content: the last accepted one if an instance has rejected the keys.
+    /// Orders the first content: the last accepted one if the rollout of the keys may have halted.
     fn begin(&mut self, installed: Option<C>, attempts: &[StoredAttempt]) {
-        let rejection = self.rollout.as_ref().and_then(|it| it.rejection(&self.latest, attempts));
+        let doubt = self.rollout.as_ref().and_then(|it| it.doubt(&self.latest, attempts));
         let accepted = self.cached.clone().or(installed);
-        match (self.latest.content.clone(), rejection.zip(accepted)) {
-            (Ok(content), Some((rejecter, accepted))) if accepted != content => {
-                if Some(&rejecter) == self.policy.name.as_ref() {
+        match (self.latest.content.clone(), doubt.zip(accepted)) {
+            (Ok(content), Some((Attempt { watcher, is_rejected, .. }, accepted)))
+                if accepted != content =>
+            {
+                if Some(watcher) == self.policy.name.as_ref() {
                     let reason = "it has rejected these keys before its restart".to_owned();
                     self.failure = Some(Failure { reason, retry_at: None });
                 }
-                self.order(accepted, Some(format!("{rejecter} has rejected the current keys")));
+                let verb = if *is_rejected { "rejected" } else { "not confirmed" };
+                self.order(accepted, Some(format!("{watcher} has {verb} the current keys")));
             }
             (Ok(content), _) => self.order(content, None),
             (Err(Unusable(reason)), _) => self.fall_back(None, reason),
@@ -129,6 +135,9 @@ impl<C: Clone + PartialEq> Engine<C> {
             (Input::Read(keys), _) => self.read(keys),
             (Input::Target(condition), _) => self.observe(condition),
             (Input::Moved { position, key }, Some(rollout)) => rollout.moved(position, key),
+            (Input::Attempts(attempts), Some(rollout)) => {
+                rollout.remove_ended(attempts, &self.latest, &mut self.effects);
+            }
             (Input::LeaseRenewed(expires), Some(rollout)) => rollout.expires = expires,
             (Input::LockProblem(problem), Some(rollout)) => rollout.problem = problem,
             (Input::Recorded, Some(rollout)) => rollout.is_recorded = true,
@@ -154,6 +163,8 @@ impl<C: Clone + PartialEq> Engine<C> {
         // Only a write gives the same values another try; a reconnection does not.
         if keys.version != self.latest.version || keys.content != self.latest.content {
             self.failure = None;
+            // Other clients of the lock would take an ended attempt for a holder.
+            self.effects.extend(self.rollout.is_some().then_some(Effect::ReadAttempts));
         }
         self.latest = keys;
     }

@@ -56,6 +56,19 @@ impl<C: Clone + PartialEq> Engine<C> {
             report.rejected = rejected.map(|reason| shortened_reason(reason)).unwrap_or_default();
             report.unhealthy = matches!(stage, Stage::Unhealthy(_));
         }
+        // While it waits for its turn, the verdict on the earlier keys follows their health.
+        if let (Stage::Due, None, Some(installed)) = (stage, &self.ordered, &self.installed) {
+            match installed.stage() {
+                Stage::Unhealthy(reason) if report.rejected.is_empty() || report.unhealthy => {
+                    (report.rejected, report.unhealthy) = (shortened_reason(&reason), true);
+                }
+                Stage::Applied if report.unhealthy => {
+                    (report.rejected, report.unhealthy) = (String::new(), false);
+                }
+                _ => {}
+            }
+        }
+        report.failed_checks = self.failed_checks;
         if self.reading.may_be_restored() {
             report.revision = 0;
         }

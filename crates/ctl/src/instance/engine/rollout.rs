@@ -61,8 +61,12 @@ enum Relation {
     Unrelated,
 }
 
-fn relation<C>(attempt: &Attempt, keys: &KeyState<C>) -> Relation {
-    if attempt.ranges != ranges_digest(keys) {
+fn relation<C>(stored: &StoredAttempt, keys: &KeyState<C>) -> Relation {
+    let attempt = &stored.attempt;
+    if attempt.revision > stored.mod_revision {
+        // It has been copied from another cluster.
+        Relation::Ended
+    } else if attempt.ranges != ranges_digest(keys) {
         let is_newer = keys.version.is_written_after(attempt.revision);
         if is_newer { Relation::Unrelated } else { Relation::Current }
     } else if attempt.version != keys.version && keys.revision >= attempt.revision {
@@ -88,12 +92,31 @@ impl Rollout {
         }
     }
 
-    /// Returns the name of an instance that has rejected `keys`, preferably this one's.
-    pub fn rejection<C>(&self, keys: &KeyState<C>, attempts: &[StoredAttempt]) -> Option<String> {
-        let attempts = attempts.iter().map(|stored| &stored.attempt);
-        let rejections =
-            attempts.filter(|it| it.is_rejected && relation(it, keys) == Relation::Current);
-        rejections.max_by_key(|it| it.watcher == self.name).map(|it| it.watcher.clone())
+    /// Returns an attempt because of which a starting instance should avoid `keys`, preferably its own
+    /// rejection. An instance that has died during its try may repeat it, which lets the rollout continue.
+    pub fn doubt<'a, C>(
+        &self,
+        keys: &KeyState<C>,
+        attempts: &'a [StoredAttempt],
+    ) -> Option<&'a Attempt> {
+        let current = attempts.iter().filter(|stored| relation(stored, keys) == Relation::Current);
+        let attempts = current.map(|stored| &stored.attempt);
+        let gravest = attempts.max_by_key(|it| (it.is_rejected, it.watcher == self.name));
+        gravest.filter(|it| it.is_rejected || it.watcher != self.name)
+    }
+
+    /// Removes the attempts of other instances that have ended.
+    pub fn remove_ended<C>(
+        &self,
+        mut attempts: Vec<StoredAttempt>,
+        keys: &KeyState<C>,
+        effects: &mut Vec<Effect<C>>,
+    ) {
+        attempts
+            .retain(|it| it.attempt.watcher != self.name && relation(it, keys) == Relation::Ended);
+        if !attempts.is_empty() {
+            effects.push(Effect::Remove(attempts));
+        }
     }
 
     /// Records a new position, unless the instance has left the queue.
@@ -182,15 +205,15 @@ impl Rollout {
         else {
             return;
         };
-        let is_ended =
-            |stored: &mut StoredAttempt| relation(&stored.attempt, keys) == Relation::Ended;
+        let is_ended = |stored: &mut StoredAttempt| relation(stored, keys) == Relation::Ended;
         let ended: Vec<_> = attempts.extract_if(.., is_ended).collect();
         if !ended.is_empty() {
             effects.push(Effect::Remove(ended));
         }
-        let holds_back = |StoredAttempt { attempt, .. }: &&StoredAttempt| {
+        let holds_back = |stored: &&StoredAttempt| {
+            let attempt = &stored.attempt;
             let is_abandoned = attempt.ticket < *ticket && !tickets_ahead.contains(&attempt.ticket);
-            (attempt.is_rejected || is_abandoned) && relation(attempt, keys) == Relation::Current
+            (attempt.is_rejected || is_abandoned) && relation(stored, keys) == Relation::Current
         };
         self.held_back_by = attempts.iter().find(holds_back).map(|stored| shown(&stored.key));
     }

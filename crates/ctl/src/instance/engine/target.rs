@@ -102,10 +102,13 @@ impl<C: Clone + PartialEq> Engine<C> {
         let ready_since = installed.ready_since.take();
         match condition {
             Condition::Ready => installed.ready_since = ready_since.or(Some(now)),
-            Condition::Unready(problem) => installed.problem = Some(problem),
+            Condition::Unready(problem) => {
+                let was_healthy = installed.problem.replace(problem).is_none();
+                self.failed_checks += u64::from(was_healthy && installed.is_confirmed);
+            }
             Condition::Failing(reason) => installed.rejection = Some(reason),
             Condition::Edited(edit) => installed.edit = Some(edit),
-            Condition::Ended { reason, is_success } => self.ended(reason, is_success),
+            Condition::Ended(reason) => self.ended(reason),
             Condition::Exiting => installed.since = now,
             Condition::Refused { .. } | Condition::Crashed(_) | Condition::Stopping => {}
         }
@@ -122,10 +125,10 @@ impl<C: Clone + PartialEq> Engine<C> {
         }
     }
 
-    fn ended(&mut self, reason: String, is_success: bool) {
+    fn ended(&mut self, reason: String) {
         let Some(installed) = &self.installed else { return };
         if installed.is_confirmed || self.policy.name.is_none() {
-            self.exit = Some(if is_success { Exit::Stopped } else { Exit::Crashed(reason) });
+            self.exit = Some(Exit::Crashed(reason));
             return self.effects.push(Effect::Order(Order::Exit));
         }
         let content = installed.content.clone();

@@ -21,7 +21,7 @@ fn keys(revision: i64, value: Value) -> KeyState<Value> {
 
 fn stored(attempt: Attempt) -> StoredAttempt {
     let key = format!("/lock/tried/{}", attempt.watcher).into();
-    StoredAttempt { key, mod_revision: 1, attempt }
+    StoredAttempt { key, mod_revision: 7, attempt }
 }
 
 fn turn(ticket: i64, attempts: Vec<StoredAttempt>) -> Input<Value> {
@@ -128,7 +128,7 @@ fn a_check_must_pass_for_the_minimum_uptime_without_interruption() {
     fixture.check(14, Input::Tick, "!accept");
     fixture.check(15, Input::Tick, "accept 5|report 5");
     fixture.check(20, unready(), "report 5 unhealthy status 500|!apply");
-    let crash = Condition::Ended { reason: "exit status 1".to_owned(), is_success: false };
+    let crash = Condition::Ended("exit status 1".to_owned());
     fixture.check(21, Input::Target(crash), "order(exit)|crashed exit status 1");
 }
 
@@ -162,14 +162,40 @@ fn a_rejection_or_an_abandoned_try_holds_back_the_others_until_the_keys_are_writ
 }
 
 #[test]
-fn an_instance_that_starts_after_a_rejection_prefers_its_last_accepted_values() {
-    for (name, cached, expected) in [
-        ("a", Some("good"), "apply good|rejected these keys before its restart"),
-        ("b", Some("good"), "apply good|!rejected"),
-        ("b", None, "apply new"),
+fn any_instance_removes_an_attempt_that_has_ended_or_is_from_another_cluster() {
+    let mut other = Fixture::with_change("b", Some("/lock"), "readattempts");
+    other.check(20, Input::Attempts(vec![Fixture::rejection()]), "!remove");
+    let copied = StoredAttempt { mod_revision: 3, ..Fixture::rejection() };
+    other.check(20, Input::Attempts(vec![copied]), "remove");
+    other.check(21, Input::Read(keys(9, "good")), "readattempts|queue(false)");
+    other.check(21, Input::Attempts(vec![Fixture::rejection()]), "remove");
+}
+
+#[test]
+fn an_instance_that_waits_for_its_turn_reports_the_health_of_its_earlier_keys() {
+    let mut fixture = Fixture::with_change("a", Some("/lock"), "queue(true)");
+    fixture.check(11, unready(), "report 2 busy unhealthy status 500");
+    fixture.check(12, Input::Target(Condition::Ready), "!report");
+    fixture.check(14, Input::Tick, "report 2 busy|!unhealthy");
+}
+
+#[test]
+fn an_instance_that_starts_during_a_halt_prefers_its_last_accepted_values() {
+    let abandoned = || stored(Fixture::trying().attempt.unwrap());
+    for (name, attempt, cached, expected) in [
+        (
+            "a",
+            Fixture::rejection(),
+            Some("good"),
+            "apply good|rejected these keys before its restart",
+        ),
+        ("b", Fixture::rejection(), Some("good"), "apply good|!rejected"),
+        ("b", Fixture::rejection(), None, "apply new"),
+        ("a", abandoned(), Some("good"), "apply new"),
+        ("b", abandoned(), Some("good"), "apply good"),
     ] {
-        let attempts = vec![Fixture::rejection()];
-        let startup = Startup { keys: keys(5, "new"), cached, installed: None, attempts };
+        let startup =
+            Startup { keys: keys(5, "new"), cached, installed: None, attempts: vec![attempt] };
         Fixture::start(name, Some("/lock"), startup, expected);
     }
 }
