@@ -1,6 +1,7 @@
 //! Tests that the status lines and counts agree with the cluster's state.
 
-use test_support::{bursts::during_bursts, http::Request, server::Server};
+use serde_json::json;
+use test_support::{bursts::during_bursts, server::Server};
 
 use super::{
     access::{ANN, sign_in},
@@ -109,15 +110,14 @@ fn deleted_keys_leave_the_search_results() {
 #[test]
 fn an_open_trial_is_shown_until_it_ends() {
     let dashboard = Dashboard::start();
-    let send = |path: &str, body: &str| {
-        let request = Request::new("POST", path).body(body.to_owned());
-        assert_eq!(dashboard.server.client().send(&request).unwrap().status(), 200);
-    };
     dashboard.put("/app/mode", "slow");
     let page = dashboard.open("#/keys/app/");
     page.wait_text("Not watched");
-    send("/v3/trials/open", r#"{"id": 1, "writes": [{"key": "L2FwcC9uZXc=", "value": "MQ=="}]}"#);
+    dashboard.call(
+        "trials/open",
+        &json!({"id": 1, "writes": [{"key": "L2FwcC9uZXc=", "value": "MQ=="}]}),
+    );
     page.wait_text("Revision 3 is on trial");
-    send("/v3/trials/update", r#"{"id": 1, "action": "ACCEPT"}"#);
+    dashboard.call("trials/update", &json!({"id": 1, "action": "ACCEPT"}));
     page.wait_until("!document.body.innerText.includes('on trial')");
 }

@@ -140,7 +140,10 @@ impl NamedRequest {
     /// Returns the arguments of [`Self::of_name`], unless the watcher has left or closed its request.
     pub fn to_name(&self) -> Option<(&str, &str, u64, Option<u64>)> {
         let NamedWatcher { name, user, absence, .. } = &self.watcher;
-        (!self.is_stopped && *absence != Some(AbsenceKind::Closed))
+        // A command closes its call to make the next one.
+        let has_closed = *absence == Some(AbsenceKind::Closed)
+            && self.absent_seconds() >= CONFIRM_GAP_MAX.as_secs_f64();
+        (!self.is_stopped && !has_closed)
             .then(|| (&**name, &**user, self.fingerprint, self.process.map(|(id, _)| id)))
     }
 

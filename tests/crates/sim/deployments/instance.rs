@@ -6,8 +6,7 @@ use std::{collections::VecDeque, time::Duration};
 use callboard_client::rpc::api::callboardpb::ConfirmRequest;
 use callboard_common::named_watchers::CONFIRM_TIME;
 use callboard_ctl::instance::engine::{
-    Attempt, Condition, Effect, Engine, Input, KeysVersion, Order, Policy, Position, Startup,
-    StoredAttempt,
+    Attempt, Condition, Effect, Engine, Input, Order, Policy, Position, Startup, StoredAttempt,
 };
 
 use super::{
@@ -25,7 +24,8 @@ const STARTUP_TIME: Duration = Duration::from_millis(500);
 /// A start of the program.
 pub struct Start {
     pub values: Values,
-    pub version: KeysVersion,
+    /// The revision at which the process had read its keys.
+    pub revision: i64,
     /// Whether the process has had a verdict on other values before.
     pub is_restart: bool,
 }
@@ -48,6 +48,8 @@ pub struct Process {
     /// The responses that are on their way, oldest first.
     inbox: VecDeque<Input<Values>>,
     latest: Values,
+    latest_revision: i64,
+    order_revision: i64,
     watched_until: i64,
     order: Option<Order<Values>>,
     wants_read: bool,
@@ -64,7 +66,7 @@ pub struct Process {
     removals: Vec<StoredAttempt>,
 }
 
-fn name_of(instance: usize) -> String {
+pub fn name_of(instance: usize) -> String {
     format!("web-{instance}")
 }
 
@@ -93,6 +95,8 @@ impl Process {
             engine,
             inbox: VecDeque::new(),
             latest: cluster.values(),
+            latest_revision: cluster.revision(),
+            order_revision: 0,
             watched_until: cluster.revision(),
             order: None,
             wants_read: false,
@@ -113,6 +117,7 @@ impl Process {
     fn handle(&mut self, now: Duration, input: Input<Values>) {
         if let Input::Read(keys) = &input {
             self.latest = keys.content.clone().expect("all values are usable");
+            self.latest_revision = keys.revision;
         }
         let effects = self.engine.handle(now.saturating_sub(self.started), input);
         self.distribute(effects);
@@ -122,7 +127,9 @@ impl Process {
         for effect in effects {
             match effect {
                 Effect::Read { .. } => self.wants_read = true,
-                Effect::Order(order) => self.order = Some(order),
+                Effect::Order(order) => {
+                    (self.order, self.order_revision) = (Some(order), self.latest_revision);
+                }
                 Effect::Accept(_) => {
                     (self.accepted, self.has_been_up) = (Some(self.latest.clone()), true);
                 }
@@ -178,9 +185,9 @@ impl Process {
     fn run_program(&mut self, now: Duration, cluster: Option<&mut Cluster>) {
         let condition = match (self.order.take(), &self.program) {
             (Some(Order::Exit), _) => return self.exit(now, cluster),
-            (Some(Order::Apply { content, version, .. }), _) => {
-                let is_restart = self.has_been_up;
-                self.starts.push(Start { values: content.clone(), version, is_restart });
+            (Some(Order::Apply { content, .. }), _) => {
+                let (revision, is_restart) = (self.order_revision, self.has_been_up);
+                self.starts.push(Start { values: content.clone(), revision, is_restart });
                 self.program = Some((content, now));
                 Condition::Unready(String::new())
             }

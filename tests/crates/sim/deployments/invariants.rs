@@ -6,7 +6,7 @@ use std::{
 };
 
 use callboard::storage::mvcc::trials::{TrialOutcome, TrialStatus};
-use callboard_ctl::{deployment::procedure::AppliedBy, instance::engine::KeysVersion};
+use callboard_ctl::deployment::procedure::AppliedBy;
 
 use super::{
     cluster::{Cluster, Values},
@@ -22,16 +22,16 @@ fn require(holds: bool, message: impl FnOnce() -> String) -> Verdict {
     if holds { Ok(()) } else { Err(message()) }
 }
 
-/// The instances that each bad state of the keys has reached.
+/// The instances that each bad change has reached, by its revision.
 #[derive(Default)]
-pub struct Exposure(BTreeMap<KeysVersion, BTreeSet<usize>>);
+pub struct Exposure(BTreeMap<i64, BTreeSet<usize>>);
 
 impl Exposure {
     /// A bad change reaches at most `holders_max` of the instances that were running.
-    pub fn check(&mut self, process: &Process, holders_max: usize) -> Verdict {
+    pub fn check(&mut self, process: &Process, cluster: &Cluster, holders_max: usize) -> Verdict {
         let start = process.starts.last().filter(|it| it.is_restart && is_bad(&it.values));
         let Some(start) = start.filter(|_| !process.has_exited) else { return Ok(()) };
-        let reached = self.0.entry(start.version).or_default();
+        let reached = self.0.entry(cluster.last_change(start.revision)).or_default();
         reached.insert(process.instance);
         require(reached.len() <= holders_max, || format!("{:?} reached {reached:?}", start.values))
     }

@@ -37,6 +37,7 @@ pub struct Job {
     step: Step,
     /// The result of that step, while it is on its way.
     event: Option<Event>,
+    executed: Duration,
     since: Option<i64>,
     change: TrialChange,
     /// When the trial was last renewed. `None` unless it needs that.
@@ -63,6 +64,7 @@ impl Job {
             procedure,
             step,
             event: None,
+            executed: now,
             since: None,
             change: TrialChange::default(),
             renewed: None,
@@ -90,13 +92,16 @@ impl Job {
         let is_overdue = elapsed >= self.procedure.step_begins() + REQUEST_TIMEOUT;
         let event = match (self.event.take(), cluster) {
             (None, Some(cluster)) => {
-                self.event = Some(self.execute(cluster));
+                (self.event, self.executed) = (Some(self.execute(cluster)), now);
                 return;
             }
             (Some(event), Some(_)) if !random.per_mille(20) => event,
             (_, None) if !is_overdue => return,
             _ => self.outage(),
         };
+        if matches!(event, Event::Planned(Ok(_))) {
+            self.planned.get_or_insert(self.executed);
+        }
         self.step = self.procedure.next(elapsed, event);
         self.procedure.take_notes();
         match &self.step {
@@ -149,7 +154,6 @@ impl Job {
         let (values, revision, trials) =
             (cluster.values(), cluster.revision(), cluster.state.trials());
         let since = *self.since.get_or_insert(revision);
-        self.planned.get_or_insert(cluster.now);
         let (mut changed, mut kept): (Vec<_>, Vec<_>) =
             self.wanted.iter().partition(|(key, value)| values[*key] != *value);
         let mut kind = if changed.is_empty() { PlanKind::Nothing } else { PlanKind::Atomic };

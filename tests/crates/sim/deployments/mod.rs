@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard::types::TrialId;
-use callboard_ctl::deployment::procedure::AppliedBy;
+use callboard_ctl::{deployment::procedure::AppliedBy, instance::engine::Attempt};
 
 use self::{
     cluster::{Cluster, KEYS, Values},
-    instance::Process,
+    instance::{Process, name_of},
     invariants::{Exposure, Verdict},
     job::Job,
 };
@@ -140,13 +140,25 @@ impl World {
             if self.jobs.iter().all(|host| host.party.result.is_some())
                 && self.cluster.is_up()
                 && self.cluster.state.trials().open().len() == 0
-                && (is_bad(&values) || self.instances.iter().all(is_settled))
+                && (is_bad(&values) || self.instances.iter().all(is_settled) || self.is_halted())
             {
                 return Ok(());
             }
         }
         let programs: Vec<_> = self.instances.iter().map(|host| &host.party.program).collect();
         Err(format!("the keys are {:?}, but the programs {programs:?}", self.cluster.values()))
+    }
+
+    /// Whether an instance has rejected good keys, because it was frozen beyond its time to become ready.
+    fn is_halted(&self) -> bool {
+        let (now, version) = (self.cluster.now, self.cluster.read().version);
+        let has_rejected = |host: &Host<Process>| {
+            let is_own = |it: &Attempt| it.watcher == name_of(host.party.instance);
+            let mut attempts = self.cluster.attempts().into_iter().map(|stored| stored.attempt);
+            attempts.any(|it| is_own(&it) && it.is_rejected && it.version == version)
+        };
+        self.instances.iter().all(|host| now >= host.frozen_until.max(host.cut_until))
+            && self.instances.iter().any(|it| !it.frozen_until.is_zero() && has_rejected(it))
     }
 
     fn tick(&mut self) -> Verdict {
@@ -157,7 +169,7 @@ impl World {
             let reached = host.reach(cluster);
             if !host.party.has_exited {
                 host.party.step(now, reached, scenario, random);
-                self.exposure.check(&host.party, scenario.holders_max)?;
+                self.exposure.check(&host.party, cluster, scenario.holders_max)?;
             } else if let Some(cluster) = reached.filter(|_| random.per_mille(40)) {
                 let cached: Option<Values> = host.party.accepted.take_if(|_| scenario.has_caches);
                 self.processes += 1;

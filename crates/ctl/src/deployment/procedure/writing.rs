@@ -1,7 +1,7 @@
 //! The first phase of a deployment: from the survey of the watchers to the write.
 //!
 //! Nothing here waits for another job. A job writes as soon as it has read the keys, and never over a
-//! change that has arrived since, so jobs take effect in the order in which they have started.
+//! change that has arrived since, so jobs take effect in the order in which they have first read them.
 
 use std::{mem, ops::RangeInclusive};
 

@@ -160,11 +160,16 @@ impl<C: Clone + PartialEq> Engine<C> {
 
     fn read(&mut self, keys: KeyState<C>) {
         self.reading.finished(keys.revision);
+        // Adding a key and deleting it again leaves the same version.
+        let is_written = self.reading.has_event_between(self.latest.revision, keys.revision)
+            || keys.version != self.latest.version
+            || keys.content != self.latest.content;
         // Only a write gives the same values another try; a reconnection does not.
-        if keys.version != self.latest.version || keys.content != self.latest.content {
+        if is_written {
             self.failure = None;
-            // Other clients of the lock would take an ended attempt for a holder.
-            self.effects.extend(self.rollout.is_some().then_some(Effect::ReadAttempts));
+            if let Some(rollout) = &mut self.rollout {
+                rollout.keys_written(&mut self.effects);
+            }
         }
         self.latest = keys;
     }

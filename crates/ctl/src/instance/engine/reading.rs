@@ -69,6 +69,11 @@ impl Reading {
         self.current_until
     }
 
+    /// Whether the last event was in a revision after `from`, up to `to`.
+    pub fn has_event_between(&self, from: i64, to: i64) -> bool {
+        from < self.last_event && self.last_event <= to
+    }
+
     /// Whether the keys may have changed since they were read.
     pub fn is_behind(&self) -> bool {
         self.changes().next().is_some()

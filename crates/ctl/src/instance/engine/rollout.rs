@@ -34,7 +34,7 @@ pub struct Rollout {
 /// An instance's own attempt.
 #[derive(PartialEq)]
 enum Record {
-    /// An earlier process with the same name may have left one.
+    /// It may have one that has ended, or that an earlier process with its name has left.
     Unknown,
     Absent,
     Present(Attempt),
@@ -103,6 +103,14 @@ impl Rollout {
         let attempts = current.map(|stored| &stored.attempt);
         let gravest = attempts.max_by_key(|it| (it.is_rejected, it.watcher == self.name));
         gravest.filter(|it| it.is_rejected || it.watcher != self.name)
+    }
+
+    /// Notes that all attempts may have ended. Other clients of the lock would take those for holders.
+    pub fn keys_written<C>(&mut self, effects: &mut Vec<Effect<C>>) {
+        if self.record != Record::Absent {
+            self.record = Record::Unknown;
+        }
+        effects.push(Effect::ReadAttempts);
     }
 
     /// Removes the attempts of other instances that have ended.
