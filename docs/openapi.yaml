@@ -478,7 +478,7 @@ paths:
                             lock: { type: string, enum: [holding, waiting], description: The watcher's part in a rolling restart. }
                             queue:
                               type: object
-                              description: The watcher's place in the queue of its rolling lock.
+                              description: The watcher's position in the queue of its rolling lock.
                               properties:
                                 lock: { type: string }
                                 key: { type: string, description: The watcher's own key. Empty until it has one. }

@@ -72,7 +72,7 @@ pub enum LockState {
     Holding,
 }
 
-/// A watcher's place in the queue of its rolling lock. The keys are shown as text.
+/// A watcher's position in the queue of its rolling lock. The keys are shown as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueuePlace {
     /// The name of the lock.
@@ -128,7 +128,7 @@ pub struct NamedWatcher {
     /// Whether it holds its rolling lock or waits for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lock: Option<LockState>,
-    /// Its place in the queue of that lock.
+    /// Its position in the queue of that lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub queue: Option<Box<QueuePlace>>,
     /// Whether it has confirmed the state, and is pending only because it has disappeared since.

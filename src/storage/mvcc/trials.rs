@@ -140,7 +140,7 @@ pub struct EndedTrial {
 #[derive(Clone, Debug, Default)]
 pub struct Trials {
     open: BTreeMap<TrialId, Arc<Trial>>,
-    /// Oldest first.
+    /// The remembered trials that have ended, oldest first.
     ended: Arc<VecDeque<Arc<EndedTrial>>>,
     /// The size of the open trials.
     pub(super) size_bytes: u64,

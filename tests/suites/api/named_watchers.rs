@@ -6,6 +6,7 @@ use std::{
 };
 
 use callboard_common::{activity::WatchersReport, named_watchers::NamedWatcher};
+use rustix::process::Signal;
 use serde_json::json;
 use test_support::{
     clock::poll,
@@ -200,14 +201,22 @@ fn the_other_members_know_the_names_on_one_that_is_down() {
     put(first, "/kv/app/a", "1");
     let _held = hold(first, "/kv/app/a?wait&etag=2&watcher=w");
     expect(second, "prefix=/app/", "w=applied");
-    // A member passes on new names within a moment.
-    cluster.agree();
-    cluster.member(0).signal(rustix::process::Signal::STOP);
-    for (prefix, expected) in [("/app/", "w=pending"), ("/other/", "")] {
+    let report = |prefix| {
         let response = get(second, &format!("/watchers?prefix={prefix}"));
-        assert_eq!(states_in(&response), expected);
-        assert_eq!(json_of(&response)["named"]["unknown_members"], json!([]));
-    }
+        (states_in(&response), json_of(&response)["named"]["unknown_members"].clone())
+    };
+    // Nothing shows that the names have been passed on, except a report while the member is frozen.
+    let is_known = poll(SETTLE, || {
+        cluster.member(0).signal(Signal::STOP);
+        if report("/app/") == ("w=pending".to_owned(), json!([])) {
+            return Some(());
+        }
+        cluster.member(0).signal(Signal::CONT);
+        expect(second, "prefix=/app/", "w=applied");
+        None
+    });
+    assert!(is_known.is_some());
+    assert_eq!(report("/other/"), (String::new(), json!([])));
 }
 
 #[test]

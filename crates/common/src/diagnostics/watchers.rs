@@ -22,7 +22,7 @@ pub fn rejections(state: &ClusterState) -> Vec<Problem> {
     vec![problem.client("watchers ''")]
 }
 
-/// A deployment is under way. This is only advice, because the trial ends by itself.
+/// A deployment is in progress. This is only advice, because the trial ends by itself.
 pub fn open_trials(state: &ClusterState) -> Vec<Problem> {
     let mut counts = state.members.iter().filter_map(|it| it.metrics.value(OPEN_TRIALS_METRIC));
     if !counts.any(|count| count > 0.0) {

@@ -44,7 +44,7 @@ impl DeployedKeys {
         self.changes.iter().map(of_change).collect()
     }
 
-    /// Reads the keys.
+    /// Reads the keys, and compares them with the wanted values and with their state at the plan.
     pub async fn inspect(&self, context: &Context) -> Result<Inspection, CommandError> {
         let mut found = Inspection { is_untouched: true, ..Inspection::default() };
         let mut has_deletion = false;

@@ -133,7 +133,7 @@ struct Executor<'a, C> {
     change: C,
     /// The revision at which the first plan began.
     since: Option<i64>,
-    /// The last plan.
+    /// What the last plan would write, its keys, and the trials that it would replace.
     kind: PlanKind,
     keys: DeployedKeys,
     replacement: Replacement,

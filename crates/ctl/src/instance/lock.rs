@@ -61,7 +61,7 @@ impl RollingArgs {
     }
 }
 
-/// An instance's rolling lock: its place in the queue, and the attempts beside it.
+/// An instance's rolling lock: its position in the queue, and the attempts beside it.
 pub struct RollingLock<'a> {
     context: &'a Context,
     session: QueueSession<'a>,

@@ -25,7 +25,7 @@ const HIDDEN_REASON: &str =
 pub struct Sighting<'a> {
     pub confirmation: &'a Confirmation,
     pub user: &'a str,
-    /// Identifies the loop.
+    /// A hash that all requests of one watcher for the same keys share.
     pub fingerprint: u64,
     /// The beginning of the request.
     pub started: Duration,
@@ -45,7 +45,7 @@ pub struct Sighting<'a> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NamedRequest {
-    /// Identifies the loop.
+    /// A hash that all requests of one watcher for the same keys share.
     pub(super) fingerprint: u64,
     /// The time since the request began.
     pub(super) age_seconds: f64,

@@ -22,7 +22,7 @@ struct TrialWire<'a> {
     revision: Revision,
     time: UnixNanos,
     renewals: u64,
-    /// In key order.
+    /// The versions that a revert restores, sorted by key.
     previous: Vec<PreviousWire<'a>>,
 }
 

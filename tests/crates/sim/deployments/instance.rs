@@ -55,7 +55,7 @@ pub struct Process {
     wants_read: bool,
     report: ConfirmRequest,
     reported: Option<Duration>,
-    /// The changes of the place in the queue that are due: to leave it, and to be in it.
+    /// Whether it must delete its key in the queue, and whether it wants one afterward.
     must_leave: bool,
     wants_queue: bool,
     ticket: Option<i64>,
@@ -206,7 +206,7 @@ impl Process {
         self.handle(now, Input::Target(condition));
     }
 
-    /// Handles SIGTERM.
+    /// Stops the process gracefully, as SIGTERM does.
     pub fn stop(&mut self, now: Duration, cluster: Option<&mut Cluster>) {
         self.handle(now, Input::Target(Condition::Stopping));
         self.exit(now, cluster);

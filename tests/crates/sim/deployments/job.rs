@@ -71,7 +71,7 @@ impl Job {
         }
     }
 
-    /// Handles SIGTERM.
+    /// Cancels the job, as SIGTERM does.
     pub fn cancel(&mut self, now: Duration) {
         self.procedure.cancel(now.saturating_sub(self.started));
     }

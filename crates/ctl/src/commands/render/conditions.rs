@@ -131,7 +131,7 @@ fn operands(tokens: &[(Token<'_>, Range<usize>)]) -> Vec<Operand> {
                 level.extend(span);
                 level.operators.push(span.clone());
             }
-            // These unpack arguments.
+            // Without a left operand, `*` and `**` unpack the arguments of a call.
             Token::Mul | Token::Pow if level.operand.is_none() => {}
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
                 level.extend(span);

@@ -14,7 +14,7 @@ pub use crate::keys::version::KeysVersion;
 pub struct Policy {
     /// `--watcher`. Without a name, the instance neither reports nor goes back to earlier values.
     pub name: Option<String>,
-    /// `--rolling-lock`.
+    /// The name of the rolling lock, if the instances take turns.
     pub lock: Option<String>,
     /// How long the target must be ready before the instance confirms the keys.
     pub min_uptime: Duration,

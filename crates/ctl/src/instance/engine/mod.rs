@@ -2,7 +2,7 @@
 //! I/O. See docs/internals/deployments.md.
 //!
 //! Each input updates the facts. The engine then derives the [`Stage`] of the latest keys from them, and
-//! from that the next order, the place in the queue and the report.
+//! from that the next order, the position in the queue and the report.
 
 mod contract;
 mod reading;
@@ -218,7 +218,7 @@ impl<C: Clone + PartialEq> Engine<C> {
         }
     }
 
-    /// Updates the place in the queue. Returns whether the latest keys are to be applied now.
+    /// Updates the position in the queue. Returns whether the latest keys are to be applied now.
     fn take_turn(&mut self) -> bool {
         let mut stage = self.stage();
         let is_free = self.ordered.is_none() && self.exit.is_none();

@@ -5,7 +5,7 @@ use callboard_common::named_watchers::{LockState, QueuePlace, shortened_reason};
 
 use super::{Effect, Engine, Exit, Stage};
 
-/// The last report.
+/// Keeps the last report, so that only a different one is sent.
 #[derive(Default)]
 pub struct Reporter(ConfirmRequest);
 
