@@ -492,12 +492,8 @@ paths:
                         items: *named_watcher
                       outdated:
                         type: array
-                        description: The members whose release knows less about named watchers.
-                        items:
-                          type: object
-                          properties:
-                            member: { type: string }
-                            before: { type: string, description: The first release that has what the member lacks. }
+                        description: Always empty. Clients of 0.9.0 need it.
+                        items: { type: object }
                       unknown_members:
                         type: array
                         description: The members that have not responded, and may have watchers that are not listed.

@@ -116,12 +116,12 @@ public class Watch {
   }
 
   /** Waits until the folder differs from the tag. A name confirms or rejects that tag. */
-  static HttpResponse<String> poll(HttpClient client, String server, String name) throws Exception {
+  static HttpResponse<String> poll(HttpClient client, String server) throws Exception {
     var query = "prefix&wait&timeout=30s&key=" + URLEncoder.encode(prefix, UTF_8);
     // At startup, old keys are better than none.
     if (tag.equals("0")) query += parameter("max_stale", setting("MAX_STALE", "24h"));
-    if (!name.isEmpty()) query += parameter("watcher", name) + parameter("rejected", rejected);
-    if (!name.isEmpty() && isLeaving) query += "&stopped";
+    if (!NAME.isEmpty()) query += parameter("watcher", NAME) + parameter("rejected", rejected);
+    if (!NAME.isEmpty() && isLeaving) query += "&stopped";
     // The login is taken out of the URL, which error messages can quote.
     var parts = Pattern.compile("(\\w+://|)(?:(.*)@)?(.*?)/?$").matcher(server).results().findFirst().get();
     var url = parts.group(1) + parts.group(3) + "/kv?" + query + parameter("tag", tag);
@@ -131,9 +131,7 @@ public class Watch {
     if (!login.isEmpty()) request.header("Authorization", "Basic " + encode(login));
     var pending = client.sendAsync(request.build(), HttpResponse.BodyHandlers.ofString());
     try {
-      var response = pending.get(isLeaving ? 2 : 40, TimeUnit.SECONDS); // the request's own timeout omits the body
-      var isOld = response.statusCode() == 400 && response.body().startsWith("unknown parameter");
-      return isOld && !name.isEmpty() ? poll(client, server, "") : response; // Callboard 0.7.0
+      return pending.get(isLeaving ? 2 : 40, TimeUnit.SECONDS); // the request's own timeout omits the body
     } finally {
       pending.cancel(true);
     }
@@ -152,7 +150,7 @@ public class Watch {
   /** Passes each state of the folder to update, until the server fails. */
   static void follow(HttpClient client, String server) throws Exception {
     while (true) {
-      var response = poll(client, server, NAME);
+      var response = poll(client, server);
       if (response.statusCode() == 204) continue;
       if (response.statusCode() != 200) throw new IOException(response.statusCode() + " " + response.body().strip());
       var received = parse(response.body());
@@ -174,7 +172,7 @@ public class Watch {
   static void leave(HttpClient client, String server) {
     isLeaving = true;
     try {
-      if (!NAME.isEmpty()) poll(client, server, NAME);
+      if (!NAME.isEmpty()) poll(client, server);
     } catch (Exception error) {
       System.err.println(Objects.requireNonNullElse(error.getCause(), error));
     }

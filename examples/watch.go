@@ -107,7 +107,7 @@ func newClient() (*http.Client, error) {
 }
 
 // poll waits until the folder differs from the tag. A name confirms or rejects that tag.
-func poll(ctx context.Context, client *http.Client, server, name string) (*http.Response, []byte, error) {
+func poll(ctx context.Context, client *http.Client, server string) (*http.Response, []byte, error) {
 	query := url.Values{"key": {prefix}}
 	if tag == "0" { // at startup, old keys are better than none
 		query.Set("max_stale", setting("MAX_STALE", "24h"))
@@ -139,9 +139,6 @@ func poll(ctx context.Context, client *http.Client, server, name string) (*http.
 	}
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
-	if name != "" && response.StatusCode == 400 && strings.HasPrefix(string(body), "unknown parameter") {
-		return poll(ctx, client, server, "") // Callboard 0.7.0
-	}
 	return response, body, err
 }
 
@@ -153,7 +150,7 @@ func follow(ctx context.Context, server string) error {
 	}
 	defer client.CloseIdleConnections()
 	for {
-		response, body, err := poll(ctx, client, server, name)
+		response, body, err := poll(ctx, client, server)
 		if err != nil {
 			return err
 		} else if response.StatusCode == 204 {
@@ -193,7 +190,7 @@ func leave(server string) {
 	defer cancel()
 	isLeaving = true
 	if client, err := newClient(); err == nil && name != "" {
-		_, _, _ = poll(ctx, client, server, name)
+		_, _, _ = poll(ctx, client, server)
 	}
 }
 

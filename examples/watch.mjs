@@ -33,20 +33,20 @@ function valueOf(item) {
   return "value" in item ? JSON.stringify(item.value) : `base64:${item.value_base64}`;
 }
 
-async function get(query, headers) {
+async function get(query) {
   // The login is taken out of the URL, which error messages can quote.
   const [, scheme, login = "", address] = servers[0].match(/^(\w+:\/\/|)(?:(.*)@)?(.*?)\/?$/);
   const variables = [env.CALLBOARD_USER, env.CALLBOARD_PASSWORD].filter(Boolean);
   const auth = unescape(login) || variables.join(":");
   const files = [env.CALLBOARD_CACERT, env.CALLBOARD_CERT, env.CALLBOARD_KEY];
   const [ca, cert, key = cert] = files.map((file) => (file ? readFileSync(file) : undefined));
-  const options = { auth, ca, cert, key, headers, signal: AbortSignal.timeout(40_000) };
+  const options = { auth, ca, cert, key, signal: AbortSignal.timeout(40_000) };
   const response = await new Promise((resolve, reject) => {
     const client = scheme === "https://" ? https : http;
     client.get(`${scheme}${address}/kv?${query}`, options, resolve).on("error", reject);
   });
   const [status, body] = [response.statusCode, await text(response)];
-  if (status < 300 || status === 304) return { status, body, headers: response.headers };
+  if (status < 300) return { status, body, headers: response.headers };
   throw new Error(`${status} ${body.trim()}`);
 }
 
@@ -55,10 +55,7 @@ function poll(tag, rejected) {
   // At startup, old keys are better than none.
   const query = tag === '"0"' ? `${folder}&max_stale=${env.CALLBOARD_MAX_STALE || "24h"}` : folder;
   const report = name && { watcher: name, ...(rejected && { rejected }) };
-  return get(`${query}&${new URLSearchParams({ ...report, tag })}`).catch((error) => {
-    if (!error.message.startsWith("400 unknown parameter")) throw error;
-    return get(query, { "If-None-Match": tag }); // before Callboard 0.8.0
-  });
+  return get(`${query}&${new URLSearchParams({ ...report, tag })}`);
 }
 
 // Says that a named watcher exits, so that deployments do not wait for it.

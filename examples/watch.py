@@ -51,12 +51,12 @@ def tls_context():
     return tls
 
 
-def get(server, tls, query, headers, timeout=40):
+def get(server, tls, query, timeout=40):
     # The login is taken out of the URL, which error messages can quote.
     scheme, login, address = re.match(r"(\w+://|)(?:(.*)@)?(.*)", server).groups("")
     variables = filter(None, [getenv("CALLBOARD_USER"), getenv("CALLBOARD_PASSWORD")])
     login = unquote(login) or ":".join(variables)
-    request = Request(f"{scheme}{address.rstrip('/')}/kv?{urlencode(query)}", headers=headers)
+    request = Request(f"{scheme}{address.rstrip('/')}/kv?{urlencode(query)}")
     if login:
         request.add_unredirected_header("Authorization", b"Basic " + b64encode(login.encode()))
     try:
@@ -74,17 +74,14 @@ def poll(server, tls, tag, rejected):
     report = {"watcher": name} if name else {}
     if name and rejected:
         report["rejected"] = rejected
-    status, headers, body = get(server, tls, {**query, **report, "tag": tag}, {})
-    if status == 400 and body.startswith(b"unknown parameter"):  # before Callboard 0.8.0
-        return get(server, tls, query, {"If-None-Match": tag})
-    return status, headers, body
+    return get(server, tls, {**query, **report, "tag": tag})
 
 
 def leave(*_):
     """Says that a named watcher exits, so that deployments do not wait for it."""
     query = {"key": prefix, "prefix": 1, "wait": 1, "tag": 0, "watcher": name, "stopped": 1}
     with suppress(OSError, HTTPException, ValueError):
-        get(servers[0], tls_context(), query, {}, timeout=2)
+        get(servers[0], tls_context(), query, timeout=2)
     sys.exit()
 
 
@@ -96,7 +93,7 @@ def watch():
             tls = tls_context()
             while True:
                 status, headers, body = poll(servers[0], tls, tag, rejected)
-                if status in (204, 304):
+                if status == 204:
                     continue
                 if status != 200:
                     raise ValueError(f"{status} {body.decode().strip()}")

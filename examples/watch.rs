@@ -91,9 +91,6 @@ async fn poll(
         StatusCode::NO_CONTENT => return Ok(None),
         status => {
             let text = response.text().await?;
-            if text.starts_with("unknown parameter") && !report.is_empty() {
-                return Box::pin(poll(client, server, prefix, tag, &[])).await; // Callboard 0.7.0
-            }
             return Err(format!("{status}: {}", text.trim()).into());
         }
     }

@@ -53,7 +53,6 @@ while :; do
     read -rN 99999999 response < <(send \
         ${name:+--data-urlencode "watcher=$name" ${rejected:+--data-urlencode "rejected=$rejected"}} \
         --data-urlencode "tag=$tag")
-    [[ $response = 'unknown parameter'* ]] && response=$(send -H "If-None-Match: $tag") # before Callboard 0.8.0
     read -r status new_tag age < <(tail -n 1 <<< "$response")
     if [ "$status" = 200 ] && values=$(jq -cn "$to_values" <<< "$response"); then
         [ "$age" ] && echo "the keys were current $age seconds ago" >&2
@@ -64,7 +63,7 @@ while :; do
             printf -v rejected %.200s "${rejected:-update failed}"
             echo "$rejected; keeping the previous keys" >&2
         fi
-    elif [ "$status" != 204 ] && [ "$status" != 304 ]; then
+    elif [ "$status" != 204 ]; then
         reason=$(sed '$d' <<< "$response" | grep -m 2 .)
         [ "$status" = 200 ] && reason=incomplete
         echo "status $status $reason; retrying" >&2

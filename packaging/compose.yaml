@@ -14,7 +14,6 @@ x-member: &member
 
 x-environment: &environment
   ETCD_DATA_DIR: /var/lib/etcd
-  ETCD_CORS: none # reject requests from web pages of other origins
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380

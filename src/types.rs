@@ -108,16 +108,10 @@ impl Version {
     /// The oldest release that can be in one cluster with this one. The handshake rejects earlier ones.
     pub const OLDEST_PEER: Version = Version(0, 9, 0);
 
-    /// The first release that can read the state of a cluster that has tracked a prefix.
-    pub const TRACKING: Version = Version(0, 7, 0);
-
-    /// The first release that can discard versions from the largest tracked prefix.
-    pub const DISCARD_FROM_LARGEST: Version = Version(0, 8, 0);
-
     /// The first release that has [`ClusterVersion::LATEST`].
     pub const LATEST_CLUSTER_VERSION: Version = Version(0, 10, 0);
 
-    /// Parses a version such as `0.2.0`. A pre-release is not accepted, because it may lack
+    /// Parses a version such as `0.10.0`. A pre-release is not accepted, because it may lack
     /// commands of the release.
     pub fn parse(text: &str) -> Option<Version> {
         let mut numbers = text.trim().split('.').map(|number| number.parse().ok());

@@ -153,15 +153,15 @@ fn hello_of_one() -> Hello {
         from: MemberId(2),
         to: MemberId(3),
         protocol: hello::PROTOCOL,
-        server_version: "0.1.0".to_owned(),
+        server_version: "0.10.0".to_owned(),
         store_bytes_max: None,
         memory_bytes: None,
         peer_urls: vec!["http://a:1".to_owned()],
-        introduction: Some(Introduction {
+        introduction: Introduction {
             roster: "0=0,2=c0ffee".parse().unwrap(),
             witnesses: Some([MemberId(2)].into()),
             ..Introduction::default()
-        }),
+        },
     }
 }
 

@@ -68,8 +68,6 @@ spec:
             - {name: ETCD_KEY_FILE, value: /etc/callboard/clients/tls.key}
             - {name: ETCD_TRUSTED_CA_FILE, value: /etc/callboard/clients/ca.crt}
             - {name: ETCD_CLIENT_CERT_AUTH, value: "true"}
-            # Reject requests from web pages of other origins.
-            - {name: ETCD_CORS, value: none}
 
             - {name: ETCD_LISTEN_PEER_URLS, value: "https://0.0.0.0:2380"}
             - name: ETCD_INITIAL_ADVERTISE_PEER_URLS

@@ -388,13 +388,13 @@ tests:
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n2",of="client"}', values: "300x20"}
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n3",of="client"}', values: "432000x20"}
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n4",of="client"}', values: "1296000x20"}
+      - {series: 'callboard_tls_certificate_warn_after_seconds{job="callboard",instance="n1",of="client",part="certificate",source="other"}', values: "0x20"}
+      - {series: 'callboard_tls_certificate_warn_after_seconds{job="callboard",instance="n2",of="client",part="certificate",source="other"}', values: "0x20"}
       - {series: 'callboard_tls_certificate_warn_after_seconds{job="callboard",instance="n3",of="client",part="certificate",source="other"}', values: "86400x20"}
       - {series: 'callboard_tls_certificate_warn_after_seconds{job="callboard",instance="n4",of="client",part="ca",source="setup"}', values: "0x20"}
       - {series: 'callboard_tls_client_certificate_not_after_seconds{job="callboard",instance="n1"}', values: "86400x20"}
-      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n1",of="client"}', values: "0x5 1x15"}
-      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n1",of="client"}', values: "0x20"}
-      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n2",of="client"}', values: "0x5 1x15"}
-      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n2",of="client"}', values: "0x7 1x13"}
+      - {series: 'callboard_tls_last_reload_failed{job="callboard",instance="n1",of="client"}', values: "0x5 1x15"}
+      - {series: 'callboard_tls_last_reload_failed{job="callboard",instance="n2",of="client"}', values: "0x5 1 1 0x13"}
       - {series: 'callboard_audit_dropped_total{job="callboard",instance="n1"}', values: "0x12 7x8"}
     promql_expr_test:
       - expr: *firing
@@ -424,12 +424,9 @@ tests:
     input_series:
       - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x60"}
       - {series: 'etcd_server_health_failures{job="callboard",instance="n1"}', values: "0x19 1 2 3x5"}
-      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n1",of="client"}', values: "0x9 1x20"}
-      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n1",of="client"}', values: "0x7 1x22"}
-      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n2",of="client"}', values: "0x9 1x20"}
-      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n2",of="client"}', values: "0x9 1x20"}
-      - {series: 'callboard_tls_reload_failures_total{job="callboard",instance="n3",of="client"}', values: "0x9 1x5 0x15"}
-      - {series: 'callboard_tls_reloads_total{job="callboard",instance="n3",of="client"}', values: "0x30"}
+      - {series: 'callboard_tls_last_reload_failed{job="callboard",instance="n1",of="client"}', values: "0x9 1x20"}
+      - {series: 'callboard_tls_last_reload_failed{job="callboard",instance="n2",of="client"}', values: "0x22 1 1 0x5"}
+      - {series: 'callboard_tls_last_reload_failed{job="callboard",instance="n3",of="client"}', values: "0x9 1x5 0x15"}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 25m

@@ -390,12 +390,9 @@ groups:
   - name: callboard-security
     rules:
       - alert: CallboardCertificateExpires
-        # Releases before 0.7.0 do not report when warnings begin.
         expr: |
-          (callboard_tls_certificate_not_after_seconds - time() < 14 * 86400
-              unless ignoring (part, source) callboard_tls_certificate_warn_after_seconds)
-            or (callboard_tls_certificate_not_after_seconds - time()
-              and ignoring (part, source) callboard_tls_certificate_warn_after_seconds < time())
+          callboard_tls_certificate_not_after_seconds - time()
+            and ignoring (part, source) callboard_tls_certificate_warn_after_seconds < time()
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -417,12 +414,7 @@ groups:
           description: "An application uses a certificate that expires within 30 days. The members' logs and `callboard doctor` name the user and the command. Give the application its new files."
           command: "callboard setup renew NAME"
       - alert: CallboardCertificateRefused
-        # The number of successful reloads is the same as just before the last failure.
-        expr: |
-          callboard_tls_reload_failures_total > 0 and callboard_tls_reloads_total == last_over_time((
-            callboard_tls_reloads_total offset 5m
-              and callboard_tls_reload_failures_total > callboard_tls_reload_failures_total offset 5m
-          )[1d:1m])
+        expr: callboard_tls_last_reload_failed > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -1,5 +1,7 @@
 //! The response to a proposal, sent to the proposer by RaftNode or Store.
 
+use callboard_common::error_messages;
+
 use super::mailbox::ReplySender;
 use crate::{storage::apply::Applied, types::Version};
 
@@ -25,7 +27,7 @@ pub enum ProposeError {
     #[error("no space left on the WAL's disk")]
     NoSpace,
     /// The disk is full or has stalled, and there are other voters. Nothing was proposed.
-    #[error("this member cannot write to its disk; use another member")]
+    #[error("{}", error_messages::UNWRITABLE)]
     Unwritable,
     /// The command was not applied in time, or the leader changed. It may still be applied later.
     #[error("request timed out")]

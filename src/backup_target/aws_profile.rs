@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use callboard_common::{text, tls::pem};
 use object_store::{Certificate, CredentialProvider, aws::AwsCredential};
 
 /// The settings by which a profile obtains credentials in a way that is not supported.
@@ -77,6 +78,12 @@ fn unsupported_setting() -> Option<&'static str> {
     UNSUPPORTED.into_iter().find(|name| profiles.iter().any(|profile| profile.contains_key(*name)))
 }
 
+/// Fails if a shared file is not text. Ignoring the file could select another endpoint or identity.
+pub(super) fn check_encoding() -> io::Result<()> {
+    let mut errors = [config_profile(), credentials_profile()].into_iter().filter_map(Result::err);
+    errors.find(|error| error.kind() == io::ErrorKind::InvalidInput).map_or(Ok(()), Err)
+}
+
 /// Checks that a request may be sent although the credentials file has no keys. Unless variables
 /// provide them, the S3 client then uses the web identity, the container role or the instance role.
 pub(super) fn check_fallback() -> io::Result<()> {
@@ -89,6 +96,7 @@ pub(super) fn check_fallback() -> io::Result<()> {
     {
         return Ok(());
     }
+    check_encoding()?;
     let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     check_profile_without_keys(&profile).map_err(|cause| {
         io::Error::other(format!(
@@ -157,13 +165,10 @@ pub(super) fn ca_certificates() -> io::Result<Vec<Certificate>> {
     };
     let failed =
         |cause: &dyn std::fmt::Display| io::Error::other(format!("CA bundle {path}: {cause}"));
-    let pem = fs::read(&path).map_err(|error| failed(&error))?;
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-    let certificates = Certificate::from_pem_bundle(pem).map_err(|error| failed(&error))?;
-    if certificates.is_empty() {
-        return Err(failed(&"the file contains no PEM certificate"));
-    }
-    Ok(certificates)
+    let file = fs::read(&path).map_err(|error| failed(&error))?;
+    let certificates = pem::certificates(&file).map_err(|error| failed(&error))?;
+    let convert = |der: &[u8]| Certificate::from_der(der).map_err(|error| failed(&error));
+    certificates.iter().map(|der| convert(der)).collect()
 }
 
 /// Returns a variable unless it is empty. A Kubernetes Secret often ends with a line break.
@@ -186,10 +191,10 @@ fn read_profile(path_variable: &str, default_path: &str) -> io::Result<Profile> 
     let path = path.or_else(|| Some(env::home_dir()?.join(default_path)));
     let Some(path) = path else { return Ok(Profile::new()) };
     let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-    match fs::read(&path) {
-        Ok(bytes) => Ok(parse_profile(&String::from_utf8_lossy(&bytes), &profile)),
+    match text::read(&path) {
+        Ok(text) => Ok(parse_profile(&text, &profile)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Profile::new()),
-        Err(error) => Err(io::Error::other(format!("{}: {error}", path.display()))),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
     }
 }
 
@@ -198,7 +203,7 @@ fn read_profile(path_variable: &str, default_path: &str) -> io::Result<Profile> 
 fn parse_profile(text: &str, profile: &str) -> Profile {
     let (mut values, mut is_selected) = (BTreeMap::new(), false);
     let mut skipped_indent = None;
-    for line in text.trim_start_matches('\u{feff}').lines() {
+    for line in text.lines() {
         let (indent, line) = (line.len() - line.trim_start().len(), line.trim());
         let is_nested = skipped_indent.is_some_and(|parent| indent > parent);
         if is_nested || line.is_empty() || line.starts_with(['#', ';']) {
@@ -233,7 +238,7 @@ mod tests {
                 "default",
                 Some("a=b"),
             ),
-            ("\u{feff}[p]\nKEY=a", "p", Some("a")),
+            ("[p]\nKEY=a", "p", Some("a")),
             ("[default]\nkey=x\n[profile  p] # note\nkey = a ; note", "p", Some("a")),
             ("[p]\n#key=a\nkey=", "p", None),
             ("[p]\nsts =\n  key=x\ns3 =\n  key=a\nec2 =\n  key=z", "p", Some("a")),

@@ -6,11 +6,10 @@
 //! big-endian) followed by a byte that is 1 for the last chunk, so chunks cannot be reordered,
 //! repeated or dropped.
 //!
-//! The salt begins with the ID of the key. Version 0.1.0 treats the salt as opaque, so it can read
-//! these files, and its own salts are entirely random.
+//! The salt begins with the ID of the key. In the files of version 0.1.0, it is entirely random.
 
 use std::{
-    fmt, fs,
+    fmt,
     io::{self, Read},
     path::Path,
 };
@@ -21,6 +20,7 @@ use aws_lc_rs::{
     rand,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard_common::text;
 
 use crate::storage::backup::{BackupTarget, archive::ENCRYPTED as HEADER};
 
@@ -90,7 +90,7 @@ pub struct BackupKey([u8; KEY_LEN]);
 impl BackupKey {
     /// Reads a 32-byte key, in hexadecimal or base64, from a file.
     pub fn read(path: &Path) -> io::Result<BackupKey> {
-        BackupKey::parse(&String::from_utf8_lossy(&fs::read(path)?)).ok_or_else(|| {
+        BackupKey::parse(&text::read(path)?).ok_or_else(|| {
             let text = "invalid key: expected 64 hexadecimal digits (32 bytes); generate one with \
                         `openssl rand -hex 32`";
             io::Error::new(io::ErrorKind::InvalidInput, text)
@@ -99,7 +99,7 @@ impl BackupKey {
 
     /// Parses a 32-byte key in hexadecimal or base64.
     pub fn parse(text: &str) -> Option<BackupKey> {
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = text.trim();
         let bytes = if text.len() == 2 * KEY_LEN && text.bytes().all(|b| b.is_ascii_hexdigit()) {
             let digits = (0..KEY_LEN).map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16));
             digits.collect::<Result<Vec<u8>, _>>().ok()?
@@ -424,7 +424,7 @@ mod tests {
         let bytes: Vec<u8> = [0, 0xff].repeat(16);
         for text in [
             hex.clone(),
-            format!("\u{feff}{}\r\n", hex.to_uppercase()),
+            format!("{}\r\n", hex.to_uppercase()),
             format!("{}\n", STANDARD.encode(&bytes)),
         ] {
             assert_eq!(

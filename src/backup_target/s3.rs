@@ -104,6 +104,7 @@ fn check_printable(name: &str, value: &str) -> io::Result<()> {
 }
 
 fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<AmazonS3> {
+    aws_profile::check_encoding()?;
     let connector = Connector {
         stall_timeout: STALL_TIMEOUT,
         has_total_timeout: variable("AWS_TIMEOUT").is_some(),

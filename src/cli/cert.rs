@@ -204,7 +204,7 @@ impl CertificateFiles {
 
     fn read_ca(&self) -> Result<CertificateAndKey, CertError> {
         let read = |path: &Path| {
-            fs::read_to_string(path).map_err(|error| match error.kind() {
+            callboard_common::text::read(path).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => {
                     CertError::MissingCa { path: path.to_owned(), dir: self.dir.clone() }
                 }

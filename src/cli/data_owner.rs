@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use callboard_client::input::quoting::shell_quoted;
+use callboard_common::quoting::shell_quoted;
 use rustix::{
     fs::{Access, access},
     io::Errno,

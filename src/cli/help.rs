@@ -99,8 +99,8 @@ const SERVE_INTRODUCTION: &str = "Without flags, this starts a single member on 
 const SERVE_OTHER_OPTIONS: &str = "`callboard serve --help` lists all options, including those for \
     mailbox sizes, authentication and limits.";
 
-/// Commands of etcdctl v2 and of other tools, each with its equivalent.
-const SYNONYMS: [(&[&str], &str); 12] = [
+/// Names that users may try, such as the commands of etcdctl v2, each with its equivalent.
+const SYNONYMS: [(&[&str], &str); 15] = [
     (&["set", "mk", "update", "create", "add", "write"], "put"),
     (&["rm", "rmdir", "delete", "remove", "unset"], "del"),
     (&["cat", "read", "show"], "get"),
@@ -113,6 +113,9 @@ const SYNONYMS: [(&[&str], &str); 12] = [
     (&["versions", "blame", "changes"], "history"),
     (&["init", "bootstrap", "install"], "setup"),
     (&["login", "connect", "use"], "context"),
+    (&["backup-now"], "backup now"),
+    (&["backup-compare"], "backup verify"),
+    (&["backup-restore-prefix"], "backup restore --only PREFIX"),
 ];
 
 /// Returns the definitions of all server and client commands.
@@ -269,6 +272,16 @@ mod tests {
     }
 
     #[test]
+    fn only_the_full_help_has_the_wait_for_delivery() {
+        for command in ["put", "apply"] {
+            let short =
+                all_commands().find_subcommand_mut(command).unwrap().render_help().to_string();
+            assert!(short.contains("--applied-by") && !short.contains("--wait-for-watchers"));
+            assert!(run_with(&["help", command]).1.contains("--wait-for-watchers"), "{command}");
+        }
+    }
+
+    #[test]
     fn the_flag_all_lists_every_command() {
         let all: Vec<&str> = TASKS.iter().flat_map(|task| task.2).copied().collect();
         for help in ["help", "--help", "-help", "-h"] {
@@ -338,6 +351,9 @@ mod tests {
             assert!(status == 2 && error.contains(expected), "{error}");
         }
         let all = all_commands();
-        assert!(SYNONYMS.iter().all(|(_, command)| all.find_subcommand(command).is_some()));
+        for (_, path) in SYNONYMS {
+            let mut names = path.split(' ').take_while(|word| !word.starts_with("--"));
+            assert!(names.try_fold(&all, Command::find_subcommand).is_some(), "{path}");
+        }
     }
 }

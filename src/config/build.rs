@@ -66,6 +66,10 @@ pub(super) fn build(
     if config.memory_limit.is_some_and(|bytes| bytes < 32 << 20) {
         return Err(raw.expected("memory-limit", "0, or at least 33554432"));
     }
+    // A longer time would keep two cores busy even between occasional writes.
+    if config.busy_poll_time > Duration::from_millis(1) {
+        return Err(raw.expected("busy-poll-time", "at most 1ms"));
+    }
     backup::read(&mut config, raw)?;
     services::read_dns(&mut config, raw)?;
     config.client_tls = tls::client_port(raw, notices)?;
@@ -85,8 +89,12 @@ fn adjust(config: &mut Config, raw: &RawSettings) {
     if config.data_dir.as_os_str().is_empty() {
         config.data_dir = default_data_dir(raw, &config.name);
     }
+    // This includes the CPU quota of a container.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if cores < 2 {
+        config.busy_poll_time = Duration::ZERO;
+    }
     if config.http_workers == 0 {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         // On two cores, a second worker serves more reads, but slows writes down, and lets a herd of
         // pollers take both cores.
         config.http_workers = (cores / 2).max(1);

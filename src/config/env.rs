@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use super::error::{ConfigError, ValueSource, did_you_mean};
 use super::flags::Flags;
 use super::raw::{RawSetting, RawSettings, path_text};
-use super::settings::{SETTINGS, Setting, by_name, nearest_name};
+use super::settings::{SETTINGS, Setting, by_name, current_name, nearest_name};
 use callboard_common::{client_options::CLIENT_OPTIONS, go_values::unquoted};
 
 /// The prefixes of variables, in order of precedence.
@@ -98,16 +98,16 @@ impl Variables {
         for name in self.0.keys() {
             let suffix = PREFIXES.iter().find_map(|p| name.strip_prefix(p)).unwrap_or(name);
             let flag = suffix.to_ascii_lowercase().replace('_', "-");
+            let prefix = name.strip_suffix(suffix).unwrap_or_default();
+            let variable_of = |flag| format!("{prefix}{}", variable_suffix(flag));
+            if let Some(current) = current_name(&flag) {
+                let setting = ValueSource::Variable(name.clone());
+                return Err(ConfigError::Renamed { setting, current: variable_of(current) });
+            }
             let is_client_option =
                 || name.starts_with("CALLBOARD_") && CLIENT_OPTIONS.contains(&flag.as_str());
             if by_name(&flag).is_none() && !NOT_SETTINGS.contains(&suffix) && !is_client_option() {
-                let nearest = nearest_name(&flag).map(|flag| {
-                    format!(
-                        "{}{}",
-                        name.strip_suffix(suffix).unwrap_or_default(),
-                        variable_suffix(flag)
-                    )
-                });
+                let nearest = nearest_name(&flag).map(variable_of);
                 let suggested = did_you_mean(nearest.as_deref());
                 notices.push(format!("unrecognized environment variable {name}{suggested}"));
             }

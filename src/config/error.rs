@@ -91,6 +91,14 @@ pub enum ConfigError {
         /// The flag with the most similar name.
         suggestion: Option<String>,
     },
+    /// An option is set under a name that it no longer has.
+    #[error("{setting} has been renamed; use {current}")]
+    Renamed {
+        /// Where the value was set.
+        setting: ValueSource,
+        /// The current name, in the same form.
+        current: String,
+    },
     /// The value of a flag is missing.
     #[error("flag needs an argument: --{name}=VALUE")]
     FlagWithoutValue {
@@ -163,6 +171,7 @@ impl ConfigError {
     pub fn exit_status(&self) -> ExitStatus {
         match self {
             ConfigError::Syntax { setting: ValueSource::Flag(_), .. }
+            | ConfigError::Renamed { setting: ValueSource::Flag(_), .. }
             | ConfigError::UnknownFlag { .. }
             | ConfigError::FlagWithoutValue { .. }
             | ConfigError::FlagSyntax { .. } => ExitStatus::Usage,

@@ -6,10 +6,11 @@
 
 use std::path::Path;
 
-use super::decode::decode;
+use callboard_common::text::{self, BYTE_ORDER_MARK, DecodeError};
+
 use super::error::{ConfigError, ValueSource, did_you_mean};
 use super::raw::{RawSetting, RawSettings};
-use super::settings::{Kind, SETTINGS, Setting, by_name, nearest, nearest_name};
+use super::settings::{Kind, SETTINGS, Setting, by_name, current_name, nearest, nearest_name};
 use super::tree::{Tree, last_of_each};
 
 /// The syntax of a file.
@@ -75,7 +76,14 @@ pub(super) fn read(
 /// Reads and decodes the file at `path`.
 pub fn read_text(path: &Path) -> Result<String, ConfigError> {
     let bytes = std::fs::read(path).map_err(|error| ConfigError::file(path, error))?;
-    decode(&bytes).map_err(|reason| ConfigError::file(path, reason))
+    decode_text(&bytes).map_err(|reason| ConfigError::file(path, reason))
+}
+
+/// Decodes a configuration file, or a file that an option names, with `\n` as the line ending.
+pub fn decode_text(bytes: &[u8]) -> Result<String, DecodeError> {
+    // Concatenated files can have a byte order mark in the middle.
+    let text = text::decode(bytes)?.replace(BYTE_ORDER_MARK, "");
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Checks the syntax, the keys and the types in `text`, which may be only a part of a configuration.
@@ -221,6 +229,10 @@ impl FileParser<'_> {
                 Tree::Table(keys) => self.add_section(&name, "", keys),
                 _ => Err(self.syntax_error(key, &value, "a section of key-value pairs")),
             };
+        }
+        if let Some(current) = current_name(&name) {
+            let setting = ValueSource::Key(key.to_owned(), self.path.to_owned());
+            return Err(ConfigError::Renamed { setting, current: current.to_owned() });
         }
         match by_name(&name) {
             Some(setting) => self.add(setting, key, value),

@@ -11,7 +11,9 @@ use clap::{Arg, ArgAction, Command};
 
 use super::error::{ConfigError, ValueSource};
 use super::raw::{RawSetting, RawSettings, path_text};
-use super::settings::{Kind, SETTINGS, Setting, SettingSupport, by_name, nearest_name};
+use super::settings::{
+    Kind, SETTINGS, Setting, SettingSupport, by_name, current_name, nearest_name,
+};
 use callboard_common::go_values::parse_bool;
 
 /// The result of parsing a command line.
@@ -195,6 +197,10 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
             Some((name, value)) => (name, Some(value)),
             None => (body, None),
         };
+        if let Some(current) = current_name(name) {
+            let setting = ValueSource::Flag(name.to_owned());
+            return Err(ConfigError::Renamed { setting, current: format!("--{current}") });
+        }
         let is_switch = matches!(name, CHECK_CONFIG | HELP | SHORT_HELP | VERSION);
         let is_bare = by_name(name).map_or(is_switch, Setting::is_bare_flag);
         let is_known = is_bare || name == CONFIG_FILE || by_name(name).is_some();

@@ -9,7 +9,6 @@
 mod auth_token;
 mod backup;
 mod build;
-mod decode;
 mod discovery;
 mod effects;
 pub mod env;
@@ -47,6 +46,7 @@ pub use self::source::{ConfigSources, IgnoredDirectory};
 pub use self::unused_file::{PACKAGED_FILE, UnusedFile, is_packaged};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
+pub use file::decode_text;
 
 /// The etcd version that Callboard reports. Clients use it for feature detection.
 pub const ETCD_VERSION: &str = "3.6.0";
@@ -262,11 +262,6 @@ pub fn read_with_text(
 /// Returns the configuration file that the flags or variables name, if any.
 pub fn file_of(flags: &flags::Flags, variables: &env::Variables) -> Option<PathBuf> {
     source::Inputs { flags: flags.clone(), variables: variables.clone() }.config_file()
-}
-
-/// Decodes a file that an option names, in the encodings that a configuration file may have.
-pub fn decode_text(bytes: &[u8]) -> Option<String> {
-    decode::decode(bytes).ok()
 }
 
 /// Builds the configuration from `text`, the contents of the file `path`. For tests and fuzzing.

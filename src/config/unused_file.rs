@@ -62,8 +62,8 @@ impl UnusedFile {
         let resolved = in_use.and_then(|path| path.canonicalize().ok());
         let mut candidates = next.into_iter().chain([packaged]);
         let path = candidates.find(|path| path.canonicalize().ok() != resolved)?;
-        let text = fs::read(path).ok()?;
-        let parsed = file::parse(path, &String::from_utf8_lossy(&text), &mut Vec::new()).ok();
+        let text = file::decode_text(&fs::read(path).ok()?).ok();
+        let parsed = text.and_then(|text| file::parse(path, &text, &mut Vec::new()).ok());
         let options: Option<Vec<_>> = parsed.as_ref().map(|(values, _)| {
             values.by_name().map(|(name, value)| (name, value.text.as_str())).collect()
         });

@@ -17,8 +17,10 @@ use callboard_common::{
         unix_now,
     },
     diagnostics,
+    endpoint_failure::EndpointFailure,
     http1::HttpClient,
     mailboxes::MailboxLoad,
+    metric_names,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -152,7 +154,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
     if member.id == api.published.identity.member_id {
         let started = now();
         let read = match tokio::time::timeout(TIMEOUT, api.read_index()).await {
-            Ok(read) => read.map_err(|error| ProbeError::Request(error.to_string())),
+            Ok(read) => read.map_err(|error| ProbeError::Request(EndpointFailure::other(error))),
             Err(_) => Err(ProbeError::Timeout(TIMEOUT)),
         };
         described.read = Some(read.map(|()| started.elapsed()));
@@ -166,7 +168,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
     match fetch_metrics(client, &member.peer_urls, limit).await {
         Ok(page) => {
             let metrics = Metrics::parse(&page);
-            let version = metrics.info("callboard_build_info", "version");
+            let version = metrics.info(metric_names::BUILD_INFO, "version");
             described.version = version.map(program);
             described.metrics_time = Some(now());
             described.add_metrics(metrics);
@@ -187,7 +189,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
                 described.role = if is_leader { Role::Leader } else { Role::Unknown };
                 described.metrics_error = Some(error.to_string());
             } else if let Some(endpoint) = described.endpoints.first_mut() {
-                endpoint.error = Some(error.to_string());
+                endpoint.error = Some(error.into());
             }
         }
     }
@@ -218,7 +220,7 @@ async fn fetch_metrics(
                 return Ok(String::from_utf8_lossy(response.body()).into_owned());
             }
             Ok(Ok(_)) => ProbeError::NoMetricsOnPeerPort,
-            Ok(Err(error)) => ProbeError::Request(error.to_string()),
+            Ok(Err(error)) => ProbeError::Request(error.into()),
             Err(_) => ProbeError::Deadline,
         };
     }

@@ -1,11 +1,9 @@
 //! The metrics of automatic rejoin and scrubbing.
 
+use callboard_common::metric_names;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts};
 
 use super::adder::{Adder, define_metrics};
-
-/// The name of the counter of rejoin steps.
-pub const REJOIN_STEPS: &str = "callboard_rejoin_steps_total";
 
 /// A step of an automatic rejoin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +60,7 @@ pub struct RejoinMetrics(IntCounterVec);
 impl RejoinMetrics {
     pub(super) fn register(add: &Adder) -> RejoinMetrics {
         let help = "Steps of automatic rejoins that this member took, for itself or as the leader.";
-        let steps = add.counters(REJOIN_STEPS, help, &["step"]);
+        let steps = add.counters(metric_names::REJOIN_STEPS_TOTAL, help, &["step"]);
         // A series that first appears with the value 1 would show no increase.
         for event in RejoinEvent::ALL {
             steps.with_label_values(&[event.name()]).inc_by(0);
@@ -88,13 +86,13 @@ define_metrics! {
             "Scrubbing passes that found the snapshot and the WAL intact."),
         pub corrupt_snapshots: IntCounter = corrupt_files(add, "snapshot"),
         pub corrupt_segments: IntCounter = corrupt_files(add, "wal"),
-        pub repair_pending: IntGauge = add.gauge("callboard_scrub_repair_pending",
+        pub repair_pending: IntGauge = add.gauge(metric_names::SCRUB_REPAIR_PENDING,
             "1 while a corrupt file has not been rewritten, so that a restart may fail."),
     }
 }
 
 fn corrupt_files(add: &Adder, file: &str) -> IntCounter {
     let opts =
-        Opts::new("callboard_scrub_corrupt_files_total", "Corrupt files found by scrubbing.");
+        Opts::new(metric_names::SCRUB_CORRUPT_FILES_TOTAL, "Corrupt files found by scrubbing.");
     add.metric(IntCounter::with_opts(opts.const_label("file", file)))
 }

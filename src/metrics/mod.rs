@@ -21,6 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use callboard_common::metric_names;
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry,
     proto::MetricFamily,
@@ -34,7 +35,7 @@ use self::{
     rpc_durations::RpcDurations,
 };
 pub use self::{
-    healing::{REJOIN_STEPS, RejoinEvent, RejoinMetrics, ScrubMetrics},
+    healing::{RejoinEvent, RejoinMetrics, ScrubMetrics},
     http_requests::V2RequestKind,
     mailbox::{MailboxMetrics, PeakDepth},
     page::{Kind, Page},
@@ -46,9 +47,9 @@ define_metrics! {
 
     /// All counters and histograms.
     pub struct Metrics {
-        pub wal_fsync_seconds: Histogram = add.histogram("etcd_disk_wal_fsync_duration_seconds",
+        pub wal_fsync_seconds: Histogram = add.histogram(metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS,
             "The latency distributions of fsync called by WAL.", disk_buckets()),
-        pub disk_full: IntGauge = add.gauge("callboard_disk_full",
+        pub disk_full: IntGauge = add.gauge(metric_names::DISK_FULL,
             "1 while a full disk blocks writes, a snapshot or a new member."),
         pub wal_write_bytes: IntCounter = add.counter("etcd_disk_wal_write_bytes_total",
             "Total number of bytes written in WAL."),
@@ -64,7 +65,7 @@ define_metrics! {
         pub slow_applies: IntCounter = add.counter("etcd_server_slow_apply_total",
             "The total number of slow apply requests (likely overloaded from slow disk)."),
         pub installing_snapshot: IntGauge = add.gauge(
-            "etcd_server_snapshot_apply_in_progress_total",
+            metric_names::ETCD_SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL,
             "1 if the server is applying the incoming snapshot. 0 if none."),
         pub learners_promoted: IntCounter = add.counter("etcd_server_learner_promote_successes",
             "The total number of successful learner promotions while this member is leader."),
@@ -74,7 +75,7 @@ define_metrics! {
             &["Reason"]),
         /// The time to send the database to a client (`Maintenance.Snapshot`).
         pub client_snapshot_seconds: Histogram = add.histogram(
-            "etcd_disk_backend_snapshot_duration_seconds",
+            metric_names::ETCD_DISK_BACKEND_SNAPSHOT_DURATION_SECONDS,
             "The latency distribution of backend snapshots.", powers_of_two(0.01, 17)),
         pub hash_seconds: Histogram = add.histogram("etcd_mvcc_hash_duration_seconds",
             "The latency distribution of storage hash operation.", powers_of_two(0.01, 15)),
@@ -110,11 +111,11 @@ define_metrics! {
             "The total number of successful health checks"),
         pub health_failures: IntCounter = add.counter("etcd_server_health_failures",
             "The total number of failed health checks"),
-        pub mvcc_puts: IntCounter = add.counter("etcd_mvcc_put_total",
+        pub mvcc_puts: IntCounter = add.counter(metric_names::ETCD_MVCC_PUT_TOTAL,
             "Total number of puts seen by this member."),
         pub mvcc_put_bytes: IntGauge = add.gauge("etcd_debugging_mvcc_total_put_size_in_bytes",
             "The total size of put kv pairs seen by this member."),
-        pub mvcc_deletes: IntCounter = add.counter("etcd_mvcc_delete_total",
+        pub mvcc_deletes: IntCounter = add.counter(metric_names::ETCD_MVCC_DELETE_TOTAL,
             "Total number of deletes seen by this member."),
         pub mvcc_ranges: IntCounter = add.counter("etcd_mvcc_range_total",
             "Total number of ranges seen by this member."),
@@ -125,17 +126,17 @@ define_metrics! {
             "etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted."),
         pub slow_read_indexes: IntCounter = add.counter("etcd_server_slow_read_indexes_total",
             "The total number of pending read indexes not in sync with leader's or timed out read index requests."),
-        pub config_sources: IntGaugeVec = add.gauges("callboard_config_source_info",
+        pub config_sources: IntGaugeVec = add.gauges(metric_names::CONFIG_SOURCE_INFO,
             "1 for the configuration file, or for each flag and variable that sets an option.",
             &["source", "name"]),
-        pub config_file_invalid: IntGauge = add.gauge("callboard_config_file_invalid",
+        pub config_file_invalid: IntGauge = add.gauge(metric_names::CONFIG_FILE_INVALID,
             "Whether the configuration file has become invalid, so that a reload or restart fails."),
         pub rejections_before_change: IntGaugeVec = add.gauges(
-            "callboard_config_rejections_before_change",
+            metric_names::CONFIG_REJECTIONS_BEFORE_CHANGE,
             "Rejections that the option had caused when a reload last changed it.", &["option"]),
-        pub kept_etcd_bytes: IntGauge = add.gauge("callboard_disk_kept_etcd_bytes",
+        pub kept_etcd_bytes: IntGauge = add.gauge(metric_names::DISK_KEPT_ETCD_BYTES,
             "Size of etcd's files that were moved aside when the member adopted them."),
-        pub kept_corrupt_bytes: IntGauge = add.gauge("callboard_disk_kept_corrupt_bytes",
+        pub kept_corrupt_bytes: IntGauge = add.gauge(metric_names::DISK_KEPT_CORRUPT_BYTES,
             "Size of the files that were moved aside when the member rejoined the cluster."),
         /// Open v3 watches. `/metrics` adds those of v2.
         pub watchers: IntGauge = IntGauge::new("watchers", "Open v3 watches.").expect("a name"),
@@ -151,12 +152,12 @@ define_metrics! {
         pub request_seconds: RequestDurations = RequestDurations::register(add),
         /// Despite its name, this includes `/kv`, and alerting rules rely on that.
         requests: RequestCounters = RequestCounters::register(add,
-            "callboard_http_v2_requests_total",
+            metric_names::HTTP_V2_REQUESTS_TOTAL,
             "Responses of /v2/keys and /kv, by request kind and status class."),
         kv_requests: RequestCounters = RequestCounters::register(add,
-            "callboard_http_kv_requests_total",
+            metric_names::HTTP_KV_REQUESTS_TOTAL,
             "Responses of /kv, by request kind and status class."),
-        pub v2_poll_rereads: IntCounter = add.counter("callboard_v2_poll_rereads_total",
+        pub v2_poll_rereads: IntCounter = add.counter(metric_names::V2_POLL_REREADS_TOTAL,
             "v2 long polls that got error 401 because several keys changed in one revision."),
         _process: ProcessCollector = add.metric(ProcessCollector::new()),
         registry: Registry = add.0.clone(),
@@ -190,22 +191,22 @@ define_metrics! {
 
     /// The state of the backup configured with `--backup-to`.
     pub struct BackupMetrics {
-        pub key: IntGaugeVec = add.gauges("callboard_backup_key_info",
+        pub key: IntGaugeVec = add.gauges(metric_names::BACKUP_KEY_INFO,
             "The ID of the backup key.", &["key_id"]),
-        pub problems: IntGaugeVec = add.gauges("callboard_backup_problem",
+        pub problems: IntGaugeVec = add.gauges(metric_names::BACKUP_PROBLEM,
             "1 while the backup has this problem.", &["reason"]),
-        pub enabled: IntGauge = add.gauge("callboard_backup_enabled", "1 if backup-to is set."),
-        pub interval_seconds: IntGauge = add.gauge("callboard_backup_interval_seconds",
+        pub enabled: IntGauge = add.gauge(metric_names::BACKUP_ENABLED, "1 if backup-to is set."),
+        pub interval_seconds: IntGauge = add.gauge(metric_names::BACKUP_INTERVAL_SECONDS,
             "The value of backup-interval, or 0 if backup-to is not set."),
-        pub lag_seconds: IntGauge = add.gauge("callboard_backup_lag_seconds",
+        pub lag_seconds: IntGauge = add.gauge(metric_names::BACKUP_LAG_SECONDS,
             "Age of the oldest change that is not in the backup."),
-        pub last_success: IntGauge = add.gauge("callboard_backup_last_success_seconds",
+        pub last_success: IntGauge = add.gauge(metric_names::BACKUP_LAST_SUCCESS_SECONDS,
             "Unix time at which this member last brought the backup up to date."),
         pub failures: IntCounter = add.counter("callboard_backup_failures_total",
             "Failed attempts to write or verify the backup."),
         pub streamed: IntGauge = add.gauge("callboard_backup_verified_by_streaming",
             "1 if the last full backup that this member verified was checked without restoring it."),
-        pub bytes: IntCounter = add.counter("callboard_backup_bytes_total",
+        pub bytes: IntCounter = add.counter(metric_names::BACKUP_BYTES_TOTAL,
             "Bytes uploaded to the backup destination."),
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use callboard_common::platform;
+use callboard_common::{metric_names, platform};
 use prometheus::{
     Counter, IntGauge,
     core::{Collector, Desc},
@@ -27,15 +27,21 @@ impl ProcessCollector {
         let gauge = |name, help| IntGauge::new(name, help);
         let collector = ProcessCollector {
             cpu_seconds: Counter::new(
-                "process_cpu_seconds_total",
+                metric_names::PROCESS_CPU_SECONDS_TOTAL,
                 "Total user and system CPU time, in seconds.",
             )?,
-            open_files: gauge("process_open_fds", "Open file descriptors.")?,
-            open_files_max: gauge("process_max_fds", "Maximum number of open file descriptors.")?,
+            open_files: gauge(metric_names::PROCESS_OPEN_FDS, "Open file descriptors.")?,
+            open_files_max: gauge(
+                metric_names::PROCESS_MAX_FDS,
+                "Maximum number of open file descriptors.",
+            )?,
             virtual_memory: gauge("process_virtual_memory_bytes", "Virtual memory in bytes.")?,
-            resident_memory: gauge("process_resident_memory_bytes", "Resident memory in bytes.")?,
+            resident_memory: gauge(
+                metric_names::PROCESS_RESIDENT_MEMORY_BYTES,
+                "Resident memory in bytes.",
+            )?,
             start_time: gauge(
-                "process_start_time_seconds",
+                metric_names::PROCESS_START_TIME_SECONDS,
                 "Start time of the process, in seconds since the Unix epoch.",
             )?,
             threads: gauge("process_threads", "Number of threads.")?,

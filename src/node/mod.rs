@@ -229,7 +229,7 @@ async fn serve(
     let found = machine::FoundData::lock(config)?;
     let has_data = found.exists();
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
-    let threads = threads::ActorThreads::start();
+    let threads = threads::ActorThreads::start(config.busy_poll_time);
     let opened = tokio::select! {
         opened = machine::open_storage(config, &dialer, &metrics, &mut ports, found, &threads.store) => match opened {
             Ok(opened) => *opened,

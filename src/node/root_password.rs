@@ -35,7 +35,7 @@ pub(super) fn read(config: &Config) -> Result<Option<PasswordHash>, RootPassword
 
 /// Returns the hash for the contents of the file: one line with a password or a hash.
 fn hash_of(bytes: &[u8], cost: u32) -> Result<PasswordHash, String> {
-    let text = decode_text(bytes).ok_or("expected text in UTF-8")?;
+    let text = decode_text(bytes).map_err(|error| error.to_string())?;
     let mut lines = text.lines().filter(|line| !line.trim().is_empty());
     let (Some(line), None) = (lines.next(), lines.next()) else {
         return Err("expected one line with a password or its bcrypt hash".to_owned());

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::Arbiter;
 use callboard_common::platform;
 
-use crate::actors::background;
+use crate::actors::{background, mailbox::busy_poll};
 
 /// How often a thread [releases its empty pages](background::release_pages).
 const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
@@ -21,12 +21,10 @@ pub(super) struct ActorThreads {
 }
 
 impl ActorThreads {
-    pub(super) fn start() -> ActorThreads {
-        ActorThreads {
-            raft_node: named("raft-node"),
-            store: named("store"),
-            memory: named("memory"),
-        }
+    pub(super) fn start(busy_poll_time: Duration) -> ActorThreads {
+        let raft_node = named("raft-node");
+        raft_node.spawn_fn(move || busy_poll::start(busy_poll_time));
+        ActorThreads { raft_node, store: named("store"), memory: named("memory") }
     }
 
     pub(super) fn stop(&self) {

@@ -132,12 +132,12 @@ impl PublishedState {
             peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
             memory_bytes: self.announced_memory(),
             store_bytes_max,
-            introduction: Some(self.introduce()),
+            introduction: self.introduce(),
         }
     }
 
     /// Compares a caller's history with this member's.
-    pub fn compare_history(&self, from: MemberId, theirs: Option<&Introduction>) -> Kinship {
+    pub fn compare_history(&self, from: MemberId, theirs: &Introduction) -> Kinship {
         let state = self.state.load();
         // A new member can call before Store has applied the entry that adds it.
         let is_settled =
@@ -193,9 +193,10 @@ mod tests {
         let state = State::new(vec![Member { id: MemberId(1), ..Member::default() }]);
         let (index, term) = (state.applied_index.0, state.applied_term);
         let published = PublishedState::new(identity, state);
+        let theirs = Introduction::default();
         published.raft.set_leadership(crate::types::Leadership { leader: Some(MemberId(1)), term });
-        assert_eq!(published.compare_history(MemberId(2), None), Kinship::Different);
+        assert_eq!(published.compare_history(MemberId(2), &theirs), Kinship::Different);
         published.raft.membership_change.store(index + 1, Ordering::Release);
-        assert_eq!(published.compare_history(MemberId(2), None), Kinship::Unknown);
+        assert_eq!(published.compare_history(MemberId(2), &theirs), Kinship::Unknown);
     }
 }

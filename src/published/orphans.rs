@@ -20,7 +20,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// An orphan, as it describes itself.
 #[derive(Clone, Debug)]
 pub struct Orphan {
-    /// Empty for release 0.6.0.
+    /// Empty if its handshake has no usable name.
     pub name: String,
     pub peer_urls: Vec<String>,
     seen: Instant,

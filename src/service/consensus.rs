@@ -18,7 +18,7 @@ use super::{
 use crate::{
     actors::{
         mailbox::{
-            ActorRequest, MailboxError, ReplyReceiver,
+            ActorRequest, MailboxError, ReplyReceiver, busy_poll,
             send_batch::{self, BatchNumber},
         },
         proposal::ProposeError,
@@ -56,7 +56,10 @@ impl ApiContext {
         let sent = self.send_proposal(class, command);
         async move {
             let (response, _permit) = sent?;
+            let in_flight = || class.map_or(1, |class| self.limits.class(class).used());
+            busy_poll::record_step(in_flight());
             let outcome = timeout_at(started + self.settings.request_timeout, response).await;
+            busy_poll::record_step(in_flight());
             let took = started.elapsed();
             Stage::Consensus.add(took);
             let durations = &self.monitoring.metrics.request_seconds;

@@ -1,5 +1,7 @@
 //! Request errors shared by all APIs. Each API maps them to its own status and message.
 
+use callboard_common::error_messages;
+
 use crate::{
     actors::{mailbox::MailboxError, proposal::ProposeError, raft_node::ReadError},
     memory::QueueFull,
@@ -13,21 +15,21 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// The concurrency limit for the request's class was exceeded.
-    #[error("etcdserver: too many requests")]
+    #[error("{}", error_messages::TOO_MANY_REQUESTS)]
     LimitExceeded,
     /// An actor's mailbox is full.
-    #[error("etcdserver: too many requests")]
+    #[error("{}", error_messages::TOO_MANY_REQUESTS)]
     MailboxFull,
-    #[error("etcdserver: no leader")]
+    #[error("{}", error_messages::NO_LEADER)]
     NoLeader,
     /// This member has received nothing from the cluster yet.
-    #[error("this member has not received any data; use another member")]
+    #[error("{}", error_messages::NO_DATA)]
     NoData,
     /// There was no outcome within the request timeout.
-    #[error("etcdserver: request timed out{}", .0.suffix())]
+    #[error("{}{}", error_messages::TIMEOUT, .0.suffix())]
     TimedOut(TimeoutCause),
     /// The proposal is larger than `--max-request-bytes` allows.
-    #[error("etcdserver: request is too large")]
+    #[error("{}", error_messages::REQUEST_TOO_LARGE)]
     TooLarge,
     /// The disk of the only voter is full.
     #[error("etcdserver: no space")]
@@ -36,17 +38,17 @@ pub enum RequestError {
     #[error("{}", ProposeError::Unwritable)]
     Unwritable,
     /// The learner is too far behind to be promoted.
-    #[error("etcdserver: can only promote a learner member which is in sync with leader")]
+    #[error("{}", error_messages::LEARNER_NOT_READY)]
     LearnerNotReady,
     /// A member runs an older version than the request requires.
     #[error("{}", ProposeError::Unsupported(*.0))]
     Unsupported(Version),
     /// The member is shutting down.
-    #[error("etcdserver: server stopped")]
+    #[error("{}", error_messages::STOPPED)]
     Stopped,
     /// An actor stopped while the proposal was in flight. etcd has one text for this case and for
     /// [`RequestError::Stopped`], so clients must take that text as an unknown outcome.
-    #[error("etcdserver: server stopped")]
+    #[error("{}", error_messages::STOPPED)]
     Interrupted,
 }
 

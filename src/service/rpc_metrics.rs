@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::metric_names;
 use tokio::time::Instant;
 
 use crate::metrics::{Kind, Page};
@@ -232,12 +233,12 @@ impl GrpcMetrics {
         let help = "Total number of RPCs started on the server.";
         by_method("grpc_server_started_total", help, |method| &method.started);
         let help = "Total number of RPC stream messages received on the server.";
-        by_method("grpc_server_msg_received_total", help, |method| &method.received);
+        by_method(metric_names::GRPC_SERVER_MSG_RECEIVED_TOTAL, help, |method| &method.received);
         let help = "Total number of gRPC stream messages sent by the server.";
         by_method("grpc_server_msg_sent_total", help, |method| &method.sent);
         let help =
             "Total number of RPCs completed on the server, regardless of success or failure.";
-        let mut family = page.family(Kind::Counter, "grpc_server_handled_total", help);
+        let mut family = page.family(Kind::Counter, metric_names::GRPC_SERVER_HANDLED_TOTAL, help);
         for method in &self.methods {
             let [name, service, kind] = method.labels;
             for (code, cell) in CODES.into_iter().zip(&method.handled) {

@@ -166,7 +166,7 @@ async fn query_peers(api: &ApiContext, gap: Option<Index>) -> Outcome {
     outcome
 }
 
-/// Returns a peer's encoded table, which is empty if its release serves none.
+/// Returns a peer's encoded table, which is empty if it runs release 0.9.0.
 async fn fetch(published: &PublishedState, client: &HttpClient, peer: &Member) -> Option<Bytes> {
     for address in peer.peer_urls.iter().filter_map(|url| PeerAddress::parse(url)) {
         // With the handshake, no member of another cluster or history responds.

@@ -49,7 +49,7 @@ impl ApiContext {
         let client = (|| self.budget_client(caller), connection);
         let authorize = || self.authorize_trial(caller, id, Some(&change));
         let user = self.confirm_denial(Confirm::Always, authorize).await?;
-        // Even a command that fails would keep earlier releases from reading the log.
+        // Even a command that fails would keep release 0.9.0 from reading the log.
         self.require_trials().await?;
         let cost = WriteCost::of_trial(&self.published.state.load(), &change);
         let _permit = self.admit_write(client, RequestClass::Writes, cost).await?;

@@ -1,8 +1,7 @@
 //! `callboard setup admin`: creates a named user with the role `root`.
 
-use callboard_client::{
-    error::CommandError, input::quoting::shell_quoted, rpc::api::etcdserverpb::AuthUserListRequest,
-};
+use callboard_client::{error::CommandError, rpc::api::etcdserverpb::AuthUserListRequest};
+use callboard_common::quoting::shell_quoted;
 
 use super::{
     connection::Connection,

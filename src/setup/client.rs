@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use callboard_client::{
     error::CommandError,
-    input::quoting::shell_quoted,
     rpc::{
         RpcError,
         api::{
@@ -16,7 +15,7 @@ use callboard_client::{
         },
     },
 };
-use callboard_common::percent::encode_path;
+use callboard_common::{percent::encode_path, quoting::shell_quoted};
 
 use super::{
     connection::Connection,

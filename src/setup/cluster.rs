@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use callboard_client::{
     error::CommandError,
-    input::quoting::shell_quoted,
     saved_contexts::{ContextFiles, SavedContexts},
 };
+use callboard_common::quoting::shell_quoted;
 
 use super::{
     console::Console,

@@ -8,7 +8,8 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use callboard_client::{error::CommandError, input::quoting::shell_quoted};
+use callboard_client::error::CommandError;
+use callboard_common::quoting::shell_quoted;
 
 use crate::config::decode_text;
 
@@ -27,8 +28,8 @@ pub(super) fn read_if_exists(path: &Path) -> Result<Option<String>, CommandError
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         bytes => bytes.map_err(failed(path))?,
     };
-    let not_text = || CommandError::input(format!("{}: expected text in UTF-8", path.display()));
-    decode_text(&bytes).map(Some).ok_or_else(not_text)
+    let not_text = |error| CommandError::input(format!("{}: {error}", path.display()));
+    decode_text(&bytes).map(Some).map_err(not_text)
 }
 
 /// Creates a directory and its parents, for their owner alone.

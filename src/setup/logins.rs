@@ -15,7 +15,7 @@ use crate::storage::mvcc::auth::ROOT;
 /// What the members know about logins with the old CA.
 pub(super) struct OldLogins {
     pub users: BTreeSet<String>,
-    /// The members that have not said, as those of release 0.7.0 cannot.
+    /// The members that have not reported their logins.
     pub silent_members: Vec<String>,
 }
 

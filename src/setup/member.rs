@@ -70,9 +70,7 @@ pub fn add_member(
 
     print_missing_options(&dir, name, console);
     console.print(if may_be_running {
-        format!(
-            "\nIf {name} is running 0.7.0 or later, it now rejoins by itself. Then install its files:"
-        )
+        format!("\nIf {name} is running, it now rejoins by itself. Then install its files:")
     } else {
         format!("\nInstall Callboard on the host, and start the {role}:")
     });

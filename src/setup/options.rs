@@ -7,11 +7,11 @@ use std::{
 
 use callboard_client::error::CommandError;
 use toml::Value;
-use toml_edit::{DocumentMut, Item, TableLike};
+use toml_edit::{Document, DocumentMut, Item, TableLike};
 
 use crate::config::{
     file::{check_syntax, setting_of},
-    settings::{Kind, by_name},
+    settings::{Kind, by_name, current_name},
 };
 
 /// Options by their current names, without sections: `mailbox-store` for `store` in `[mailbox]`.
@@ -42,6 +42,27 @@ impl OptionsFile {
         }
         document.to_string()
     }
+}
+
+/// Returns a stored TOML text in which each option has its current name. Nothing else changes.
+pub(super) fn with_current_names(text: &str) -> String {
+    let Ok(document) = Document::parse(text) else { return text.to_owned() };
+    let (mut renamed, mut tables) = (Vec::new(), vec![document.as_table() as &dyn TableLike]);
+    while let Some(table) = tables.pop() {
+        for (key, item) in table.iter() {
+            if let Some(inner) = item.as_table_like() {
+                tables.push(inner);
+            } else if let Some(name) = current_name(key) {
+                renamed.extend(table.key(key).and_then(|key| Some((key.span()?, name))));
+            }
+        }
+    }
+    renamed.sort_by_key(|(span, _)| span.start);
+    let mut text = text.to_owned();
+    for (span, name) in renamed.into_iter().rev() {
+        text.replace_range(span, name);
+    }
+    text
 }
 
 /// Returns the option that a key sets. `path` has its sections and the key, separated by periods.
@@ -212,6 +233,21 @@ mod tests {
             ),
         ] {
             assert_eq!(parse(text).text_with(&parse(options).options), expected);
+        }
+    }
+
+    #[test]
+    fn only_the_keys_of_former_options_are_renamed() {
+        for text in [
+            "# backup-copy-interval\r\nKEY = '2h' # why\r\nname = 'backup-copy-interval'\r\n",
+            "[members.a.options]\nKEY = '1h'\n[options]\nKEY = '2h'\n",
+            "members.a = { host = 'a', options = { KEY = '2h' } }\noptions.KEY = '1h'",
+            "backup-copy-interval = ",
+        ] {
+            for former in ["backup-copy-interval", "'Backup-Copy-Interval'"] {
+                let converted = with_current_names(&text.replace("KEY", former));
+                assert_eq!(converted, text.replace("KEY", "backup-full-interval"));
+            }
         }
     }
 

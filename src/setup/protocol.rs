@@ -1,28 +1,22 @@
 //! The messages between `setup apply` and `setup agent`, which it runs on a host through `ssh`.
 //!
-//! Each is one line of JSON. The two sides can be of different releases, so a new field needs a default.
+//! Each is one line of JSON. The other side can be of the previous release, so a new field needs a
+//! default until the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use callboard_client::error::CommandError;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::member_files::MemberFiles;
+use super::{console::explained, member_files::MemberFiles};
 
 /// The start of the agent's first line, which it prints before it reads the request.
 pub(super) const GREETING: &str = "callboard setup agent is ready";
-/// The error for a request that is missing or malformed. Release 0.7.0 has no other greeting.
-pub(super) const UNKNOWN_REQUEST: &str =
-    "unknown request; install the workstation's release on this host";
-/// Part of the error for files that lack some of the host's revocations.
+/// Part of the error for files that lack some of the host's revocations. Release 0.9.0 has no
+/// [`ErrorKind`], and recognizes that error by this text.
 pub(super) const LACKS_REVOCATIONS: &str = "revokes more certificates";
-/// Part of the error for a host that is new to a member, and has other data.
-pub(super) const HAS_OTHER_DATA: &str = "has the data of";
-/// The way to keep the data of a cluster whose directory is lost.
-pub(super) const TAKE_OVER_HINT: &str = "if the directory of that cluster is lost, `callboard setup \
-                                         take-over` keeps its data and users";
 
-/// A request. The response is a `Result` of the named type and an error message.
+/// A request. The response is a `Result` of the named type and an [`AgentError`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Request {
@@ -34,12 +28,67 @@ pub(super) enum Request {
         overwrite: bool,
         changes: Vec<String>,
         action: Action,
-        /// Whether the files are for another binary than the running one. Release 0.8.0 ignores this.
-        #[serde(default)]
+        /// Whether the files are for another binary than the running one.
         skips_reload: bool,
     },
     /// Waits until the member is ready. Returns its [`DataIds`].
     AwaitReady { seconds: u64 },
+}
+
+/// Why the agent has rejected a request.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AgentError {
+    pub kind: ErrorKind,
+    /// The message with its hints.
+    pub message: String,
+}
+
+/// The errors on which the workstation acts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum ErrorKind {
+    /// The files lack some of the host's revocations.
+    LacksRevocations,
+    #[serde(other)]
+    Other,
+}
+
+impl AgentError {
+    pub fn new(kind: ErrorKind, error: CommandError) -> AgentError {
+        AgentError { kind, message: explained(error) }
+    }
+}
+
+impl From<CommandError> for AgentError {
+    fn from(error: CommandError) -> AgentError {
+        AgentError::new(ErrorKind::Other, error)
+    }
+}
+
+/// Encodes a response. It begins a line, whatever the login scripts have printed. An error is
+/// repeated as a plain message, which is the form that release 0.9.0 reads.
+pub(super) fn encode_response(response: &Result<impl Serialize, AgentError>) -> String {
+    let mut text = format!("\n{}", serde_json::to_string(response).expect("it is plain data"));
+    if let Err(error) = response {
+        text = format!("{text}\n{}", serde_json::json!({ "Err": error.message }));
+    }
+    text
+}
+
+/// Finds the response in an agent's output.
+pub(super) fn decode_response<T: DeserializeOwned>(output: &str) -> Option<Result<T, AgentError>> {
+    if let Some(response) = output.lines().rev().find_map(|it| serde_json::from_str(it).ok()) {
+        return Some(response);
+    }
+    // An agent of release 0.9.0 sends only the message of an error.
+    let plain = |line| serde_json::from_str::<Result<(), String>>(line).ok()?.err();
+    let message = output.lines().rev().find_map(plain)?;
+    let kind = if message.contains(LACKS_REVOCATIONS) {
+        ErrorKind::LacksRevocations
+    } else {
+        ErrorKind::Other
+    };
+    Some(Err(AgentError { kind, message }))
 }
 
 /// How much is installed, and what happens to the service.
@@ -124,7 +173,7 @@ pub(super) struct Plan {
     /// The host's version of the directory, if the files are from a copy that lacks it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_version: Option<String>,
-    /// What the installation would replace. Release 0.7.0 does not report this.
+    /// What the installation would replace, if the member has been installed before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Previous>,
 }
@@ -172,9 +221,38 @@ pub(super) fn release_reason(installed: &str) -> String {
     format!("the installed release {installed}")
 }
 
+/// Returns the release in the output of `callboard version`.
+pub(super) fn reported_release(output: &str) -> Option<&str> {
+    output.lines().find_map(|line| line.strip_prefix("Callboard Version: "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_has_its_kind_whichever_agent_sends_it() {
+        let error = |kind, message: &str| Err(AgentError { kind, message: message.to_owned() });
+        let lacking = "the host's peer.crl revokes more certificates";
+        for response in
+            [Ok(7), error(ErrorKind::LacksRevocations, "a\nb"), error(ErrorKind::Other, lacking)]
+        {
+            let output = format!("{GREETING}{}", encode_response(&response));
+            // Release 0.9.0 reads the last line that has this form.
+            let plain: Result<u8, String> =
+                serde_json::from_str(output.lines().next_back().unwrap()).unwrap();
+            assert_eq!(plain.as_ref(), response.as_ref().map_err(|error| &error.message));
+            assert_eq!(decode_response::<u8>(&output), Some(response));
+        }
+        for (output, expected) in [
+            (format!(r#"{{"Err":"{lacking}"}}"#), error(ErrorKind::LacksRevocations, lacking)),
+            (r#"{"Err":"a"}"#.to_owned(), error(ErrorKind::Other, "a")),
+            (r#"{"Err":{"kind":"new","message":"a"}}"#.to_owned(), error(ErrorKind::Other, "a")),
+        ] {
+            assert_eq!(decode_response::<u8>(&output), Some(expected));
+        }
+        assert_eq!(decode_response::<u8>(GREETING), None);
+    }
 
     #[test]
     fn the_released_format_is_kept() {

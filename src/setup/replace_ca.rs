@@ -117,8 +117,7 @@ fn warn_of_old_logins(dir: &ClusterDir, console: &mut Console<'_>) -> bool {
     if !silent_members.is_empty() {
         let names = listed(&silent_members);
         console.print(format!(
-            "Warning: the logins on {names} are unknown. They need a running \
-                        member of 0.8.0 or later."
+            "Warning: the logins on {names} are unknown. They need a running member."
         ));
     }
     !users.is_empty() || !silent_members.is_empty()

@@ -65,7 +65,7 @@ impl RunningCluster {
             connection.call_once(MemberListRequest { linearizable: true }).map_err(|error| {
                 match error {
                     RpcError::Timeout { attempts, .. } => {
-                        listed(attempts.into_iter().map(|it| it.1))
+                        listed(attempts.into_iter().map(|(_, cause)| cause.message))
                     }
                     error => error.to_string(),
                 }

@@ -19,6 +19,7 @@ use super::{
     host::{CONFIG_COPY, INSTALLED_DIR, RECORD, Record, installed_path},
     member_files::{CONFIG, MemberFiles, Port, VERSIONS},
     names::parse_name,
+    options::with_current_names,
     replace_ca,
     rollout::{Hosts, Rollout, RolloutOptions},
     running_cluster::RunningCluster,
@@ -97,7 +98,7 @@ fn read_host(hosts: &mut Hosts, destination: &str) -> Result<MemberFiles, Comman
     let missing = || CommandError::failure("`callboard setup` has installed no member there");
     let config = read(CONFIG_COPY)?.ok_or_else(missing)?.replace(&format!("{INSTALLED_DIR}/"), "");
     MemberFiles::collect(Path::new(INSTALLED_DIR), |name| match name {
-        CONFIG => Ok(Some(config.clone())),
+        CONFIG => Ok(Some(with_current_names(&config))),
         VERSIONS => Ok(Record::parse(&read(RECORD)?.unwrap_or_default())?.version),
         name => read(name),
     })

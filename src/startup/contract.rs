@@ -2,15 +2,12 @@
 
 use std::{collections::BTreeSet, fmt, path::PathBuf};
 
-use super::{
-    eligibility::{Awaited, EligibilityError},
-    rejoin::{Reply, WaitReason},
-};
+use super::eligibility::{Awaited, EligibilityError};
 use crate::{
     storage::mvcc::Member,
     types::{ClusterId, MemberId},
     wire::{
-        rejoin::{RejoinRejection, RejoinRequest},
+        rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
         report::PeerReport,
     },
 };
@@ -60,7 +57,7 @@ pub enum Answer {
     /// It [cannot report](crate::wire::report::Busy).
     Busy,
     /// Its reply to the rejoin request.
-    Reply(Reply),
+    Reply(RejoinResponse),
 }
 
 /// What a member is waiting for.
@@ -73,7 +70,7 @@ pub enum Wait {
     /// Another cluster is in the way.
     OtherCluster(EligibilityError),
     /// The leader has not replaced it yet.
-    Leader(WaitReason),
+    Leader(RejoinRejection),
 }
 
 impl fmt::Display for Wait {

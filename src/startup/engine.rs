@@ -5,7 +5,7 @@ use std::{mem, time::Duration};
 use super::{
     contract::{Answer, Ask, InitialMembership, NotReplaced, Refusal, StartupOptions, Wait},
     eligibility::{Applicant, Decision, Eligibility, IsSameAddress},
-    rejoin::{Rejoin, RejoinStep, Reply, WaitReason},
+    rejoin::{Rejoin, RejoinStep},
 };
 use crate::{
     storage::{
@@ -13,7 +13,7 @@ use crate::{
         roster::{Caller, Roster},
     },
     types::{ClusterId, MemberId, UnixNanos},
-    wire::rejoin::RejoinRejection,
+    wire::rejoin::{RejoinRejection, RejoinResponse},
 };
 
 /// What the data directory holds.
@@ -169,7 +169,7 @@ impl Startup {
                     Then::SendRequest => self.ask(None),
                     Then::StartOver(reason) => {
                         self.rejoin = None;
-                        self.ask(Some(Wait::Leader(WaitReason::Rejected(reason))))
+                        self.ask(Some(Wait::Leader(reason)))
                     }
                 }
             }
@@ -259,7 +259,7 @@ impl Startup {
     }
 
     /// Decides on the replies to a rejoin request.
-    fn continue_rejoin(&mut self, replies: Vec<Reply>) -> StartupStep {
+    fn continue_rejoin(&mut self, replies: Vec<RejoinResponse>) -> StartupStep {
         let (rejoin, eligibility) =
             self.rejoin.as_mut().zip(self.eligibility.as_ref()).expect("a request was sent");
         let reason = match rejoin.decide(replies) {

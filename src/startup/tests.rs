@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    startup::{
-        eligibility::{Applicant, EligibilityPolicy},
-        rejoin::Reply,
-    },
+    startup::eligibility::{Applicant, EligibilityPolicy},
     storage::{
         mvcc::Member,
         roster::{Caller, StoreSummary},
@@ -40,10 +37,6 @@ fn refusal(reason: Option<NotReplaced>) -> StartupStep {
 fn answer(startup: &mut Startup, answer: Answer, has_disk_changed: bool) -> StartupStep {
     let (answers, now) = (vec![("m2".to_owned(), answer)], Duration::ZERO);
     startup.next(Input::Answered { answers, now, is_same: &|a, b| a == b, has_disk_changed })
-}
-
-fn reply(response: RejoinResponse) -> Answer {
-    Answer::Reply(Reply::Response(response))
 }
 
 /// Returns the startup of member 1 at its first rejoin request.
@@ -92,7 +85,7 @@ fn a_rejected_rejoin_keeps_the_files() {
         (superseded(), StartupStep::Hold(Some(NotReplaced::Rejected(reason)))),
     ] {
         let mut startup = rejoining(disk);
-        let rejection = reply(RejoinResponse::Rejected { reason, peers: Vec::new() });
+        let rejection = Answer::Reply(RejoinResponse::Rejected { reason, peers: Vec::new() });
         assert_eq!(answer(&mut startup, rejection, false), StartupStep::Abandon(reason));
         assert_eq!(startup.next(Input::Done), expected);
     }
@@ -100,7 +93,7 @@ fn a_rejected_rejoin_keeps_the_files() {
 
 #[test]
 fn a_volume_that_appears_is_inspected_whatever_the_leader_says() {
-    let agreement = reply(RejoinResponse::Agreed { successor: MemberId(7) });
+    let agreement = Answer::Reply(RejoinResponse::Agreed { successor: MemberId(7) });
     let mut startup = rejoining(DiskState::Empty);
     assert!(matches!(answer(&mut startup, agreement.clone(), true), StartupStep::Abandon(_)));
     assert_eq!(startup.next(Input::Done), StartupStep::Inspect);

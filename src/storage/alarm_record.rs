@@ -11,7 +11,7 @@ use super::{
 };
 use crate::types::MemberId;
 
-/// The file's name in the directory of the peers, where earlier releases skip it.
+/// The file's name in the directory of the peers.
 pub const FILE_NAME: &str = "nospace";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,8 +23,7 @@ pub enum AsideKind {
     Corrupt,
 }
 
-/// The number of a subdirectory. The first has no suffix, and is the only one that release 0.3.0
-/// uses, so records omit its number.
+/// The number of a subdirectory. The first has no suffix, and records omit its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AsideNumber(u64);
 

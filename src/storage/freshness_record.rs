@@ -13,7 +13,7 @@ use super::{
 };
 use crate::types::{Index, MemberId};
 
-/// The file's name in the directory of the peers, where earlier releases skip it.
+/// The file's name in the directory of the peers.
 pub const FILE_NAME: &str = "freshness";
 const FILE_BYTES: usize = 512;
 /// A power failure can take back the latest commit index, so confirmations are kept from times whose

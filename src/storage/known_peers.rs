@@ -7,7 +7,7 @@
 //!
 //! The directory has one file for each peer, named by its ID in hexadecimal. The file's existence
 //! is the record; its content is the version that the peer last advertised. Next to them are the
-//! peers' memory limits and the member's [`RosterRecord`], which earlier releases skip.
+//! peers' memory limits and the member's [`RosterRecord`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

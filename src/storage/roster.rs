@@ -223,14 +223,13 @@ pub struct RosterRecord {
     pub stage: HistoryStage,
     /// Its roster.
     pub roster: Roster,
-    /// Whether the member has founded its cluster, and has not served it for long. Release 0.3.0
-    /// ignores this.
+    /// Whether the member has founded its cluster, and has not served it for long.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_provisional: bool,
-    /// The committed fingerprints. Release 0.3.0 ignores them too.
+    /// The committed fingerprints.
     #[serde(default, skip_serializing_if = "Fingerprints::is_empty")]
     pub fingerprints: Fingerprints,
-    /// The replicas that `force-new-cluster` has removed on this member. Releases before 0.7.0 ignore them.
+    /// The replicas that `force-new-cluster` has removed on this member.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub orphans: BTreeSet<MemberId>,
 }

@@ -22,16 +22,14 @@ pub struct AdoptionReport {
     pub pledge: Option<MemberId>,
     /// The member's `advertise-client-urls`.
     pub client_urls: Vec<String>,
-    /// The state after the log. `None` for release 0.3.0.
-    #[serde(default)]
-    pub data: Option<DataSummary>,
+    /// The state after the log.
+    pub data: DataSummary,
     /// How that state compares with those of members whose logs are at least as up to date.
-    #[serde(default)]
     pub comparisons: Vec<Comparison>,
 }
 
 /// Identifies the state that a member has read from etcd's files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataSummary {
     /// The last applied entry. etcd's database can be ahead of its log.
     pub index: Index,
@@ -114,19 +112,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_of_both_releases_are_understood() {
-        let old = concat!(
+    fn json_is_stable() {
+        let json = concat!(
             r#"{"log":{"cluster":9,"member":1,"end":[2,7],"committed":6,"voter_sets":[[1]],"#,
-            r#""members":[]},"pledge":null,"client_urls":[]"#
+            r#""members":[]},"pledge":null,"client_urls":[],"#,
+            r#""data":{"index":7,"revision":3,"digest":11,"keys_hash":12,"accounts":[1,14],"#,
+            r#""has_v2_data":false},"comparisons":[{"member":2,"digest":13,"verdict":"same"}]}"#
         );
-        let added = concat!(
-            r#","data":{"index":7,"revision":3,"digest":11,"keys_hash":12,"accounts":[1,14],"#,
-            r#""has_v2_data":false},"comparisons":[{"member":2,"digest":13,"verdict":"same"}]"#
-        );
-        let parse = |json: &str| serde_json::from_str::<AdoptionReport>(json).unwrap();
-        assert_eq!(parse(&format!("{old}}}")).data, None);
-        let new = format!("{old}{added}}}");
-        assert_eq!(serde_json::to_string(&parse(&new)).unwrap(), new);
+        let report: AdoptionReport = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&report).unwrap(), json);
     }
 
     #[test]

@@ -33,13 +33,14 @@ impl DiskLatency {
     }
 }
 
-/// Returns the applied index in the heartbeat response of a voter. Releases before 0.8.0 send none.
+/// Returns the applied index in the heartbeat response of any member but a replica.
 pub fn applied_index(message: &Message) -> Option<Index> {
     let is_response = message.get_msg_type() == MessageType::MsgHeartbeatResponse;
     message.index.checked_sub(1).filter(|_| is_response).map(Index)
 }
 
-/// The applied index in a heartbeat response, which decides whether a learner has caught up.
+/// The applied index in a heartbeat response, which decides whether a learner has caught up. A replica
+/// sends it in the field `commit`, and other members send its successor in the field `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LearnerProgress {
     pub applied: Index,
@@ -49,11 +50,9 @@ pub struct LearnerProgress {
 impl LearnerProgress {
     /// Returns the progress in a heartbeat response. The membership says whether its sender `is_replica`.
     pub fn decode(message: &Message, is_replica: bool) -> Option<LearnerProgress> {
-        // Release 0.1.0 reports only its commit index.
-        let applied =
-            message.index.checked_sub(1).filter(|_| !is_replica).unwrap_or(message.commit);
-        (message.get_msg_type() == MessageType::MsgHeartbeatResponse)
-            .then_some(LearnerProgress { applied: Index(applied), is_replica })
+        let is_response = message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        let applied = if is_replica { Index(message.commit) } else { applied_index(message)? };
+        is_response.then_some(LearnerProgress { applied, is_replica })
     }
 
     /// Adds the progress to a heartbeat response, and leaves other messages unchanged.
@@ -62,7 +61,6 @@ impl LearnerProgress {
             return;
         }
         if self.is_replica {
-            // To a release without replicas, it has applied nothing, and so is never promoted.
             (message.index, message.commit) = (1, message.commit.min(self.applied.0));
         } else {
             message.index = self.applied.next().0;

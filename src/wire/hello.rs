@@ -1,7 +1,7 @@
 //! The peer handshake: the HTTP headers that identify the connecting member, and their validation
 //! by the accepting member. docs/internals/peer-protocol.md describes the full request.
 
-use super::introduction::Introduction;
+use super::introduction::{Introduction, STORE};
 use crate::types::{ClusterId, MemberId, Version};
 
 /// The version of the peer protocol.
@@ -58,10 +58,9 @@ pub struct Hello {
     pub peer_urls: Vec<String>,
     /// The size of the store within which its history should stay, if it has the default history.
     pub store_bytes_max: Option<u64>,
-    /// Its memory limit. `None` for releases before 0.5.0.
+    /// Its memory limit. `None` until an added member has held all the data.
     pub memory_bytes: Option<u64>,
-    /// Its history. `None` for releases before 0.3.0.
-    pub introduction: Option<Introduction>,
+    pub introduction: Introduction,
 }
 
 /// The membership status of a connecting peer, as known locally.
@@ -172,12 +171,12 @@ impl Hello {
         ];
         headers.extend(self.store_bytes_max.map(|bytes| (STORE_LIMIT, bytes.to_string())));
         headers.extend(self.memory_bytes.map(|bytes| (MEMORY_LIMIT, bytes.to_string())));
-        headers.extend(self.introduction.iter().flat_map(Introduction::headers));
+        headers.extend(self.introduction.headers());
         headers
     }
 
     /// Reads the message from request headers. `header` returns the value of a header.
-    /// [`SERVER_VERSION`], [`PEER_URLS`], the limits and the introduction may be missing.
+    /// [`SERVER_VERSION`], [`PEER_URLS`] and the limits may be missing.
     pub fn parse<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Hello, HelloError> {
         let hex = |name: &'static str| {
             let digits = |text: &&str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -191,26 +190,24 @@ impl Hello {
             .and_then(|text| text.parse().ok())
             .ok_or(HelloError::Header { name: PROTOCOL_VERSION })?;
         let urls = text(PEER_URLS).split(',').map(str::trim).filter(|url| !url.is_empty());
+        let (cluster, from, to) = (hex(CLUSTER_ID)?, hex(FROM)?, hex(TO)?);
+        let introduction = Introduction::parse(&header)
+            .map_err(|malformed| HelloError::Header { name: malformed.0 })?;
+        let Some(introduction) = introduction else {
+            check_release(text(SERVER_VERSION))?; // the more useful reason, if it applies
+            return Err(HelloError::Header { name: STORE });
+        };
         Ok(Hello {
-            cluster: ClusterId(hex(CLUSTER_ID)?),
-            from: MemberId(hex(FROM)?),
-            to: MemberId(hex(TO)?),
+            cluster: ClusterId(cluster),
+            from: MemberId(from),
+            to: MemberId(to),
             protocol,
             server_version: text(SERVER_VERSION).to_owned(),
             peer_urls: urls.map(str::to_owned).collect(),
             store_bytes_max: text(STORE_LIMIT).parse().ok(),
             memory_bytes: text(MEMORY_LIMIT).parse().ok(),
-            introduction: Introduction::parse(&header)
-                .map_err(|it| HelloError::Header { name: it.0 })?,
+            introduction,
         })
-    }
-
-    /// Rejects a member whose release is known to be too old.
-    pub fn check_release(&self) -> Result<(), HelloError> {
-        match Version::parse(&self.server_version) {
-            Some(theirs) if theirs < Version::OLDEST_PEER => Err(HelloError::Outdated { theirs }),
-            _ => Ok(()),
-        }
     }
 
     /// Decides whether the member `own` of `cluster` accepts the connection. `standing` is the
@@ -242,6 +239,14 @@ impl Hello {
     }
 }
 
+/// Rejects a member whose [`Hello::server_version`] is known to be too old.
+pub fn check_release(server_version: &str) -> Result<(), HelloError> {
+    match Version::parse(server_version) {
+        Some(theirs) if theirs < Version::OLDEST_PEER => Err(HelloError::Outdated { theirs }),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -252,11 +257,11 @@ mod tests {
             from: MemberId(0xa),
             to: MemberId(0xb),
             protocol: PROTOCOL,
-            server_version: "0.1.0".to_owned(),
+            server_version: Version::CURRENT.to_string(),
             store_bytes_max: None,
             memory_bytes: None,
             peer_urls: vec!["http://a:2380".to_owned(), "http://a:2381".to_owned()],
-            introduction: Some(Introduction::default()),
+            introduction: Introduction::default(),
         }
     }
 
@@ -295,9 +300,23 @@ mod tests {
 
     #[test]
     fn releases_before_the_oldest_peer_are_rejected() {
-        for (version, is_accepted) in [("0.8.9", false), ("0.9.0", true), ("0.10.0", true)] {
-            let hello = Hello { server_version: version.to_owned(), ..hello() };
-            assert_eq!(hello.check_release().is_ok(), is_accepted, "{version}");
+        for version in [Version::OLDEST_PEER, Version::CURRENT] {
+            assert_eq!(check_release(&version.to_string()), Ok(()));
+        }
+        let theirs = Version(0, Version::OLDEST_PEER.1 - 1, 9);
+        assert_eq!(check_release(&theirs.to_string()), Err(HelloError::Outdated { theirs }));
+    }
+
+    #[test]
+    fn a_handshake_without_an_introduction_is_rejected() {
+        let theirs = Version(0, 0, 1);
+        for (version, expected) in [
+            (Version::CURRENT, HelloError::Header { name: STORE }),
+            (theirs, HelloError::Outdated { theirs }),
+        ] {
+            let mut headers = Hello { server_version: version.to_string(), ..hello() }.headers();
+            headers.retain(|(name, _)| *name != STORE);
+            assert_eq!(parse(&headers), Err(expected));
         }
     }
 

@@ -31,7 +31,7 @@ pub const APPLIED: &str = "X-Callboard-Applied";
 /// The sender's fingerprints.
 pub const FINGERPRINTS: &str = "X-Callboard-Fingerprints";
 
-/// What a member tells a peer about its history. Releases before 0.3.0 send none.
+/// What a member tells a peer about its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Introduction {
     pub roster: Roster,
@@ -39,7 +39,7 @@ pub struct Introduction {
     pub witnesses: Option<BTreeSet<MemberId>>,
     /// Its store, for the report of a conflict.
     pub store: StoreSummary,
-    /// Its last applied entry. Zero for release 0.3.0, which has no fingerprints either.
+    /// Its last applied entry. Zero if it has none, or is still starting.
     pub applied: Position,
     pub fingerprints: Fingerprints,
 }
@@ -153,21 +153,19 @@ impl Acquaintances {
     /// leader and has applied an entry of its term and all membership changes.
     ///
     /// The only voter has every entry of its history. A caller that it has never listed therefore
-    /// comes from another, even if it sends no roster.
+    /// comes from another, even if the rosters agree.
     pub fn compare(
         &self,
         from: MemberId,
-        theirs: Option<&Introduction>,
+        theirs: &Introduction,
         state: &State,
         is_current: bool,
     ) -> Kinship {
         let (membership, applied) = (state.membership(), (state.applied_term, state.applied_index));
         // The members that `force-new-cluster` has removed are told so, whatever they have committed.
-        let has_other_log = |theirs: &Introduction| {
-            !membership.removed().contains(&from)
-                && self.fingerprints.conflicts_with(applied, (&theirs.fingerprints, theirs.applied))
-        };
-        if theirs.is_some_and(|it| self.roster.conflicts_with(&it.roster) || has_other_log(it)) {
+        let has_other_log = !membership.removed().contains(&from)
+            && self.fingerprints.conflicts_with(applied, (&theirs.fingerprints, theirs.applied));
+        if has_other_log || self.roster.conflicts_with(&theirs.roster) {
             Kinship::Different
         } else if !membership.voters().eq([self.own]) || membership.has_listed(from) {
             Kinship::Same
@@ -252,19 +250,17 @@ mod tests {
     }
 
     #[test]
-    fn the_only_voter_recognizes_another_history_without_a_roster() {
+    fn the_only_voter_recognizes_another_history_without_a_conflict() {
         let own = Acquaintances::new(MemberId(1), "1=7".parse().unwrap());
         for (size, roster, is_current, expected) in [
-            (3, Some("1=7"), true, Kinship::Same),
-            (3, Some("1=8"), false, Kinship::Different),
-            (3, None, true, Kinship::Same),
-            (1, None, true, Kinship::Different),
-            (1, Some("1=7"), true, Kinship::Different), // it runs on an older copy
-            (1, None, false, Kinship::Unknown),
+            (3, "1=7", true, Kinship::Same),
+            (3, "1=8", false, Kinship::Different),
+            (1, "1=7", true, Kinship::Different), // it runs on an older copy
+            (1, "1=7", false, Kinship::Unknown),
         ] {
-            let theirs = roster.map(|roster| introduction(roster, None));
+            let theirs = introduction(roster, None);
             let state = State::new(voters(size).members().to_vec());
-            let kinship = own.compare(MemberId(9), theirs.as_ref(), &state, is_current);
+            let kinship = own.compare(MemberId(9), &theirs, &state, is_current);
             assert_eq!(kinship, expected, "{size} voters, {roster:?}");
         }
     }

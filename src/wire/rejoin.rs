@@ -24,12 +24,11 @@ pub struct RejoinRequest {
     /// The ID from [`RejoinResponse::Agreed`], once the sender has stored it durably. Nothing is
     /// changed without it.
     pub successor: Option<MemberId>,
-    /// The number with which the sender responds on its peer port. `None` for release 0.2.0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub process: Option<u64>,
+    /// The number with which the sender responds on its peer port.
+    pub process: u64,
     /// The roster of the files that the sender would move aside. Only a leader of the same history
     /// may replace them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub roster: Option<Roster>,
 }
 
@@ -98,10 +97,13 @@ mod tests {
             member: MemberId(1),
             name: "a".to_owned(),
             peer_urls: vec!["http://a:2380".to_owned()],
+            process: 7,
             ..RejoinRequest::default()
         };
-        let json =
-            r#"{"cluster":9,"member":1,"name":"a","peer_urls":["http://a:2380"],"successor":null}"#;
+        let json = concat!(
+            r#"{"cluster":9,"member":1,"name":"a","peer_urls":["http://a:2380"],"#,
+            r#""successor":null,"process":7}"#
+        );
         assert_eq!(serde_json::to_string(&request).unwrap(), json);
         assert_eq!(serde_json::from_str::<RejoinRequest>(json).unwrap(), request);
         for (response, json) in [

@@ -32,25 +32,23 @@ pub enum PeerReport {
 /// corrupt data or is being replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy {
-    /// A random number that identifies the process. `None` for release 0.2.0.
-    pub process: Option<u64>,
+    /// A random number that identifies the process.
+    pub process: u64,
 }
 
 impl Busy {
-    const TEXT: &str = "this member is bootstrapping\n";
+    const TEXT: &str = "this member is bootstrapping\nprocess ";
 
     /// Parses a body. Returns `None` for that of another server, such as a proxy.
     pub fn parse(body: &[u8]) -> Option<Busy> {
         let rest = str::from_utf8(body).ok()?.strip_prefix(Busy::TEXT)?;
-        let process = rest.trim_end().strip_prefix("process ").and_then(|it| it.parse().ok());
-        Some(Busy { process })
+        Some(Busy { process: rest.trim_end().parse().ok()? })
     }
 }
 
 impl fmt::Display for Busy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(Busy::TEXT)?;
-        self.process.map_or(Ok(()), |process| writeln!(f, "process {process}"))
+        writeln!(f, "{}{}", Busy::TEXT, self.process)
     }
 }
 
@@ -58,9 +56,9 @@ impl fmt::Display for Busy {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
     pub cluster: ClusterId,
-    /// The reporting member. `None` for release 0.1.0, which serves only the members.
+    /// The reporting member. `None` for a member of etcd, which serves only `cluster` and `members`.
     pub reporter: Option<MemberId>,
-    /// The log index as of which `members` is valid. `None` for release 0.1.0.
+    /// The log index as of which `members` is valid. `None` for a member of etcd.
     pub applied: Option<Index>,
     /// Whether a quorum confirmed that `members` was current after the request had arrived.
     pub is_linearizable: bool,
@@ -68,12 +66,9 @@ pub struct ClusterView {
     pub members: Vec<Member>,
     /// The peers that have ever connected to the reporter or are in its roster, except removed ones.
     pub connected: BTreeSet<MemberId>,
-    /// The reporter's roster. Empty for releases before 0.3.0.
-    #[serde(default)]
+    /// The reporter's roster.
     pub roster: Roster,
-    /// Whether `members` includes every membership change in the reporter's log. False for releases
-    /// before 0.3.0, which also accept members that no quorum has recorded.
-    #[serde(default)]
+    /// Whether `members` includes every membership change in the reporter's log.
     pub is_settled: bool,
 }
 
@@ -141,8 +136,8 @@ mod tests {
     #[test]
     fn only_a_member_is_taken_for_busy() {
         for (body, expected) in [
-            ("this member is bootstrapping\nprocess 7\n", Some(Busy { process: Some(7) })),
-            ("this member is bootstrapping\n", Some(Busy { process: None })),
+            ("this member is bootstrapping\nprocess 7\n", Some(Busy { process: 7 })),
+            ("this member is bootstrapping\n", None),
             ("no healthy upstream", None),
         ] {
             assert_eq!(Busy::parse(body.as_bytes()), expected);

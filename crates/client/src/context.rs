@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::quoting::shell_quoted;
 use tokio::time::sleep;
 
 use crate::{
     error::{CommandError, ExitStatus},
-    input::{password, quoting::shell_quoted},
+    input::password,
     local_data::LocalData,
     output::{Output, Report},
     rpc::{

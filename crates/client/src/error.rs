@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use callboard_common::tls::TlsError;
+use callboard_common::{endpoint_failure::EndpointFailure, tls::TlsError};
 use tonic::Code;
 
 use crate::rpc::{
@@ -243,11 +243,11 @@ fn explain_rejection(endpoint: &str, code: Code, message: &str) -> String {
 }
 
 /// Lists the failure of each endpoint, followed by advice for each kind of failure.
-fn explain_attempts(attempts: &[(String, String)]) -> String {
+fn explain_attempts(attempts: &[(String, EndpointFailure)]) -> String {
     let mut lines: Vec<String> =
         attempts.iter().map(|(endpoint, cause)| format!("{endpoint}: {cause}")).collect();
     for (endpoint, cause) in attempts {
-        let advice = advice(endpoint, cause).to_owned();
+        let advice = advice(endpoint, cause.kind).to_owned();
         if !lines.contains(&advice) {
             lines.push(advice);
         }

@@ -136,13 +136,12 @@ impl ContextFiles {
 }
 
 fn read_toml<T: Default + DeserializeOwned>(path: &Path) -> Result<T, CommandError> {
-    let text = match fs::read_to_string(path) {
+    let text = match callboard_common::text::read(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(T::default()),
         Err(error) => return Err(CommandError::io(path.display(), &error)),
     };
-    let text = text.trim_start_matches('\u{feff}');
-    toml::from_str(text).map_err(|error| {
+    toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start].matches('\n').count() + 1);
         let message = format!("{}, line {line}: {}", path.display(), error.message());
         CommandError::new(ExitStatus::InvalidInput, message)

@@ -173,7 +173,7 @@ pub struct Unavailable {
 
 impl Unavailable {
     /// The beginning of the error for a member that has restarted or joined recently. Clients
-    /// recognize this text in the reports of every release since 0.4.0, so it must not change.
+    /// recognize this text, also in the reports of the previous release, so it must not change.
     pub const RESTARTED: &str = "it has restarted";
 
     /// Whether the member has listed its watchers, but may have forgotten others in a restart.
@@ -315,27 +315,20 @@ pub struct WatchersReport {
     pub watchers: Vec<WatcherStatus>,
     /// The number of watchers on all pages.
     pub total: usize,
-    /// Like `total`, but the open watches of one `callboard` process count once. `None` from members
-    /// before 0.7.0.
-    pub distinct: Option<usize>,
+    /// Like `total`, but the open watches of one `callboard` process count once. `--at-least` is
+    /// compared with this.
+    pub distinct: usize,
     /// How many of `total` are behind.
     pub behind: usize,
     /// The `after` parameter of the next page, if there is one.
     pub next: Option<String>,
-    /// The watchers that have a name. `None` from members before 0.8.0.
-    pub named: Option<NamedWatchers>,
+    /// The watchers that have a name.
+    pub named: NamedWatchers,
     /// The deployments of these keys that the cluster holds, oldest first.
     #[serde(default)]
     pub trials: Vec<OpenTrial>,
     /// The members whose watchers are missing or, if a revision was requested, may be.
     pub unavailable: Vec<Unavailable>,
-}
-
-impl WatchersReport {
-    /// Returns the number that `--at-least` is compared with.
-    pub fn distinct_count(&self) -> usize {
-        self.distinct.unwrap_or(self.total)
-    }
 }
 
 /// Percent-encodes a key for use in a path, a query or a JSON document.

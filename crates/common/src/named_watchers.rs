@@ -176,7 +176,7 @@ pub struct NamedWatchers {
     /// Up to `limit` of those that have been stopped. They are not counted.
     #[serde(default)]
     pub stopped: Vec<NamedWatcher>,
-    /// `None` from members before 0.9.0.
+    /// Only clients of 0.9.0 read this, and they warn if it is `None`.
     pub outdated: Option<Vec<OutdatedMember>>,
     /// The members that have not responded, and may have watchers that are not listed. `None` from a
     /// member of 0.9.0, which lists none of their watchers.

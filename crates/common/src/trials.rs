@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 
 /// How long a trial stays open after its last renewal, or after an election.
 pub const TRIAL_TIME: Duration = Duration::from_secs(15);
-/// The gauge with the number of open trials.
-pub const OPEN_TRIALS_METRIC: &str = "callboard_open_trials";
 
 /// An open trial, as `/watchers` lists it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

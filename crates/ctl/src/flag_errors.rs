@@ -2,8 +2,8 @@
 
 use std::error::Error as _;
 
-use callboard_client::{input::arguments::parse_number, output::go_quoted, settings::InvalidValue};
-use callboard_common::go_values;
+use callboard_client::{input::arguments::parse_number, settings::InvalidValue};
+use callboard_common::{go_values, quoting::go_quoted};
 use clap::error::{ContextKind, ErrorKind};
 
 /// Returns the error message for arguments that clap rejected.

@@ -32,11 +32,13 @@ use callboard_client::{
     saved_contexts,
     settings::{self, GivenOptions, GlobalArgs, Program},
 };
-use callboard_common::go_values::unquoted;
+use callboard_common::{error_messages::DEADLINE_EXCEEDED, go_values::unquoted};
 use clap::{CommandFactory as _, Parser, error::ErrorKind};
 
 use self::commands::{
     Command,
+    backup_compare::{self, ComparedBackup},
+    backup_now,
     backup_prefix::{self, PrefixContents, PrefixOptions},
     etcdutl::{self, UtilityCommand, UtilityLine},
 };
@@ -133,6 +135,10 @@ fn execute(
                 match command {
                     AnyCommand::Client(command) => commands::run(&context, command).await,
                     AnyCommand::Etcdutl(command) => etcdutl::run(&context, command).await,
+                    AnyCommand::BackUpNow => Box::pin(backup_now::run(&context)).await,
+                    AnyCommand::CompareBackup(args) => {
+                        Box::pin(backup_compare::run(&context, args)).await
+                    }
                     AnyCommand::RestorePrefix(contents, options) => {
                         Box::pin(backup_prefix::restore(&context, &contents, &options)).await
                     }
@@ -152,7 +158,7 @@ fn execute(
             }
             if context.global.is_etcdctl {
                 // etcdctl logs in while it connects, and reports a failure to do so separately.
-                if context.is_login_pending() && error.message == "context deadline exceeded" {
+                if context.is_login_pending() && error.message == DEADLINE_EXCEEDED {
                     error.status = ExitStatus::BadConnection;
                 }
                 error.status = error.etcdctl_status.unwrap_or(error.status);
@@ -167,7 +173,9 @@ fn execute(
 enum AnyCommand {
     Client(Command),
     Etcdutl(UtilityCommand),
-    /// `backup-restore-prefix` with contents that are already in memory.
+    // The steps of `callboard backup`.
+    BackUpNow,
+    CompareBackup(ComparedBackup),
     RestorePrefix(PrefixContents, PrefixOptions),
 }
 

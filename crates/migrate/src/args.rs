@@ -2,7 +2,8 @@
 
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
-use callboard_client::{context::Context, input::quoting::shell_quoted, settings::parse_duration};
+use callboard_client::{context::Context, settings::parse_duration};
+use callboard_common::quoting::shell_quoted;
 
 const MAX_TXN_OPS_DEFAULT: usize = 128;
 

@@ -11,9 +11,10 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use callboard_client::{
-    context::Context, error::CommandError, input::encoding::decode, local_data::PasswordHashes,
+    context::Context, error::CommandError, local_data::PasswordHashes,
     rpc::api::etcdserverpb::SnapshotRequest, system::atomic_file,
 };
+use callboard_common::text::decode;
 use futures_util::stream;
 use tokio::time::timeout;
 
@@ -47,7 +48,7 @@ pub fn read(path: &Path) -> Result<Passwords, CommandError> {
     let invalid = |reason: String| CommandError::input(format!("{}: {reason}", path.display()));
     let text = decode(&bytes).map_err(|error| invalid(error.to_string()))?;
     let mut passwords = Passwords::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         if line.trim().is_empty() {
             continue;
         }

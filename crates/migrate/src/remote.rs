@@ -20,6 +20,7 @@ use callboard_client::rpc::{
     http_client,
     server_error::ServerErrorKind,
 };
+use callboard_common::{endpoint_failure::EndpointFailure, metric_names};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
 use tonic::Code;
@@ -58,7 +59,9 @@ impl<'a> Remote<'a> {
         let get = http_client::get(&http, settings, endpoint, "/metrics");
         let response = timeout(CALL_TIMEOUT, get).await.ok()?.ok()?;
         let mut lines = str::from_utf8(response.body()).ok()?.lines();
-        let value = lines.find_map(|line| line.strip_prefix("etcd_server_quota_backend_bytes "))?;
+        let value = lines.find_map(|line| {
+            line.strip_prefix(metric_names::ETCD_SERVER_QUOTA_BACKEND_BYTES)?.strip_prefix(' ')
+        })?;
         value.parse::<f64>().ok().map(|bytes| bytes as i64)
     }
 }
@@ -221,7 +224,9 @@ impl contract::Cluster for Remote<'_> {
                 let response =
                     timeout(RENEWAL_TIMEOUT, responses.message()).await.map_err(stalled)?;
                 let response = response.map_err(|status| client.failed(endpoint, &status))?;
-                let response = response.ok_or_else(|| RpcError::unreachable(endpoint, "closed"))?;
+                let response = response.ok_or_else(|| {
+                    RpcError::unreachable(endpoint, EndpointFailure::other("closed"))
+                })?;
                 renewals.push((response.ttl, revision_of(response.header)));
             }
             Ok(renewals)
@@ -258,7 +263,7 @@ impl contract::Cluster for Remote<'_> {
 
     async fn raise_revision(&self, revision: i64) -> Result<Option<i64>, Error> {
         match self.cluster.try_call(RaiseRevisionRequest { revision }).await {
-            // A member runs version 0.1.0.
+            // A leader of 0.9.0 does not know the release of a member that is down.
             Err(error) if error.code() == Some(Code::FailedPrecondition) => Ok(None),
             response => Ok(unless(Code::Unimplemented, response)?.map(|it| it.previous_revision)),
         }

@@ -175,11 +175,7 @@ impl Verification<'_> {
         }
         let mut left = Comparison::default();
         self.v2_store.compare(scope, &mut left).await?;
-        comparison.not_compared.extend(
-            left.differences
-                .iter()
-                .map(|it| format!("as requested, {}", it.trim_start_matches("not compared: "))),
-        );
+        comparison.add_excluded(&left);
         Ok(())
     }
 

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use callboard_client::{input::quoting::shell_quoted, rpc::api::etcdserverpb::AlarmRequest};
+use callboard_client::rpc::api::etcdserverpb::AlarmRequest;
+use callboard_common::quoting::shell_quoted;
 use futures_util::{FutureExt as _, future::select_ok};
 use tokio::time::timeout;
 

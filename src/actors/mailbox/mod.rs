@@ -13,7 +13,9 @@
 //!
 //! [`thread_waker`] wakes threads that have no actix mailbox. [`send_batch`] and [`wake_batch`]
 //! batch requests and responses between threads, and [`pacing`] spreads large batches over time.
+//! [`busy_poll`] saves the wake-ups of writes that cannot be batched.
 
+pub(crate) mod busy_poll;
 pub(crate) mod pacing;
 pub(crate) mod reservation;
 pub(crate) mod send_batch;

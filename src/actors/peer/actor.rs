@@ -334,10 +334,10 @@ impl PeerTask {
 
     /// Sends the roster if it has grown since the peer got one of size `sent`. It must precede the
     /// messages that the newly listed members may have influenced.
-    fn send_roster(&self, sent: &mut Option<usize>, out: &mut SendBuffer) {
-        if sent.is_some_and(|size| size < self.published.history.roster_size()) {
+    fn send_roster(&self, sent: &mut usize, out: &mut SendBuffer) {
+        if *sent < self.published.history.roster_size() {
             let roster = self.published.history.roster();
-            *sent = Some(roster.size());
+            *sent = roster.size();
             wire::encode(&PeerFrame::Roster(roster.to_string().into()), &mut out.bytes);
         }
     }

@@ -35,8 +35,8 @@ pub struct Connected {
     pub io: MaybeTlsStream,
     /// Bytes received along with the peer's headers.
     pub read_already: Bytes,
-    /// The size of the roster that the peer has got. `None` if its release knows no rosters.
-    pub roster_size: Option<usize>,
+    /// The size of the roster that the peer has got.
+    pub roster_size: usize,
 }
 
 /// Which member sends its messages on a stream.
@@ -117,7 +117,7 @@ async fn upgrade(
     let failed = |error: &dyn Error| unreachable(text_with_sources(error));
     let mut connection = Connection::open(io).await.map_err(|error| failed(&error))?;
     let hello = published.hello(to);
-    let roster_size = hello.introduction.as_ref().map_or(0, |own| own.roster.size());
+    let roster_size = hello.introduction.roster.size();
     let mut request = match direction {
         Direction::Forward => Request::get(STREAM_PATH),
         Direction::Reverse { is_recorded: false } => Request::get(REVERSE_STREAM_PATH),
@@ -154,7 +154,7 @@ async fn upgrade(
         let error = HelloError::DifferentHistory;
         return Err(ConnectFailure::Rejected { status: error.status(), text: error.to_string() });
     }
-    if theirs.is_some() || status == StatusCode::SWITCHING_PROTOCOLS {
+    if theirs.is_some() {
         published.history.update(|it| it.witnessed_by(hello.to));
     }
     if status != StatusCode::SWITCHING_PROTOCOLS {
@@ -166,7 +166,7 @@ async fn upgrade(
     }
     let headers = response.headers().clone();
     let (io, read_already) = upgraded_stream(response).await.map_err(|error| failed(&error))?;
-    Ok((Connected { io, read_already, roster_size: theirs.map(|_| roster_size) }, headers))
+    Ok((Connected { io, read_already, roster_size }, headers))
 }
 
 /// Formats an error with its source chain, because the reason for a TLS rejection is nested inside

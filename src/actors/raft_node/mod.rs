@@ -21,6 +21,8 @@ mod raft_core;
 mod reads;
 pub mod wal_entry;
 
+use callboard_common::error_messages;
+
 use crate::{
     actors::{
         mailbox::{ActorRequest, MailboxPermit, ReplySender},
@@ -62,7 +64,7 @@ pub enum ReadError {
     #[error("request timed out")]
     TimedOut,
     /// The member cannot apply new entries, because it cannot write to its disk.
-    #[error("this member cannot write to its disk; use another member")]
+    #[error("{}", error_messages::UNWRITABLE)]
     Unwritable,
     /// The member is shutting down.
     #[error("server stopped")]

@@ -87,15 +87,6 @@ pub(super) struct RestoreArgs {
     /// Accept an earlier state if the backup does not reach the restore point
     #[arg(long)]
     pub(super) accept_earlier: bool,
-    // Version 0.1.0 accepts client options only after `--`.
-    #[arg(
-        value_name = "CLIENT OPTIONS",
-        num_args = 1,
-        last = true,
-        requires = "only",
-        hide = true
-    )]
-    pub(super) client: Vec<OsString>,
 }
 
 /// The arguments that select a backup.

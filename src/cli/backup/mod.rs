@@ -14,7 +14,7 @@ mod source;
 use std::ffi::OsString;
 
 use callboard_common::sizes::format_size;
-use callboard_ctl::backup::{BackupClient, BackupCompareArgs, Expectation, PrefixOptions};
+use callboard_ctl::backup::{BackupClient, ComparedBackup, Expectation, PrefixOptions};
 use clap::ArgMatches;
 use jiff::Timestamp;
 
@@ -127,9 +127,9 @@ fn verify(
     Ok(client.compare(comparison(&restored, expectation)))
 }
 
-fn comparison(restored: &Restored, expectation: Expectation) -> BackupCompareArgs {
+fn comparison(restored: &Restored, expectation: Expectation) -> ComparedBackup {
     let made = lineage::time_of(&restored.state, restored.state.revision);
-    BackupCompareArgs {
+    ComparedBackup {
         cluster: restored.meta.cluster_id.0,
         revision: restored.state.revision.0 as i64,
         made: made.map(|time| time.0 as i64),
@@ -278,7 +278,7 @@ fn restore_prefix(
         backup_cluster: cluster,
         backup_revision: revision.0 as i64,
     };
-    Ok(client.restore_prefix(contents, options, &args.client))
+    Ok(client.restore_prefix(contents, options))
 }
 
 fn describe(restored: &Restored) -> String {

@@ -14,6 +14,10 @@ use callboard_common::go_values::{parse_bool, parse_i64, parse_limit, parse_u64,
 /// Alternative spellings of values, as (option, alias, value).
 const VALUE_ALIASES: [(&str, &str, &str); 1] = [("log-level", "warning", "warn")];
 
+/// The names that options no longer have, each with the current one. They are errors everywhere,
+/// because an unknown variable or YAML key would only be ignored.
+const FORMER_NAMES: [(&str, &str); 1] = [("backup-copy-interval", "backup-full-interval")];
+
 /// The type of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -309,9 +313,15 @@ fn is_origin(text: &str) -> bool {
         || host.is_some_and(|h| !h.is_empty() && !h.contains(['/', ' ', '@']))
 }
 
-/// Returns the option with this current or older name.
+/// Returns the option with this name or alias.
 pub fn by_name(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|s| s.name == name || s.aliases.contains(&name))
+}
+
+/// Returns the current name of an option if `name` is a former one.
+pub fn current_name(name: &str) -> Option<&'static str> {
+    let found = FORMER_NAMES.iter().find(|(former, _)| former.eq_ignore_ascii_case(name));
+    found.map(|(_, current)| *current)
 }
 
 /// Returns the name of the most similar option, if it is close enough to suggest. `name` may be an

@@ -173,7 +173,7 @@ options! {
             "Interval between incremental backups. This is the recovery point objective if all members are lost.").not_in_etcd().cluster_wide();
         pub backup_full_interval: Duration = setting("backup-full-interval", Kind::Duration, "24h",
             "Interval between full backups. A restore replays the changes made since the last full backup.")
-            .aliases(&["backup-copy-interval"]).not_in_etcd().cluster_wide();
+            .not_in_etcd().cluster_wide();
     }
 
     Clustering {
@@ -214,6 +214,8 @@ options! {
             "Maximum request size, in bytes.").unit(Bytes).cluster_wide().for_proxy();
         pub http_workers: usize = setting("http-workers", Kind::Count(0, 1024), "0",
             "Number of threads that serve clients. Raft never runs on one of them. 0 selects half the cores, and at least 1.").not_in_etcd().for_proxy();
+        pub busy_poll_time: Duration = setting("busy-poll-time", Kind::Duration, "300us",
+            "How long a thread polls for the next step of a write before it sleeps, at most 1ms. It polls only during a rapid sequence of single writes, and never if the member has started with fewer than two cores. 0 disables polling.").not_in_etcd();
         pub max_connections: usize = setting("max-connections", Kind::Count(1, 1_000_000), "50000",
             "Maximum connections per client listener; additional ones are closed. Lowered automatically to fit the open file limit. Listeners in listen-metrics-urls are limited to 64.").not_in_etcd().reloadable();
         pub max_connections_per_address: Option<usize> = setting("max-connections-per-address", NUMBER, "10000",

@@ -357,6 +357,7 @@ fn windows_files_are_read_and_other_encodings_are_rejected() {
         ("a.yaml", utf16.clone()),
         ("b.toml", b"# comment\rname = \"n\xc3\xbc\"\r".to_vec()),
         ("c.yaml", b"# comment\rname: n\xc3\xbc\r".to_vec()),
+        ("appended.yaml", "# comment\n\u{feff}name: n\u{fc}\n".into()),
         ("d.conf", b"\xef\xbb\xbfname = \"n\xc3\xbc\"\r\n".to_vec()),
     ] {
         let path = dir.path().join(name);
@@ -371,7 +372,7 @@ fn windows_files_are_read_and_other_encodings_are_rejected() {
         rejected(&["--config-file", path], &[]),
         (
             format!(
-                "configuration file {path}: the file appears to be UTF-16 without a byte order mark; expected UTF-8, or UTF-16 with a byte order mark. Save the file as UTF-8"
+                "configuration file {path}: line 1 has a NUL character; save the file as UTF-8"
             ),
             1
         )

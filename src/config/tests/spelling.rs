@@ -308,3 +308,10 @@ fn a_guessed_flag_leads_to_the_configuration_file_and_never_to_an_obsolete_optio
     assert!(loaded(&["--config=a.toml"], &[]).notices.concat().contains("config-file"));
     assert!(!rejected(&["--cluster-active-siz"], &[]).0.contains("did you mean"));
 }
+
+#[test]
+fn a_polling_time_in_the_wrong_unit_is_rejected() {
+    assert!(try_load(&["--busy-poll-time=1ms"], &[]).is_ok());
+    let error = try_load(&["--busy-poll-time=300ms"], &[]).unwrap_err().to_string();
+    assert!(error.contains("busy-poll-time") && error.contains("at most 1ms"), "{error}");
+}

@@ -61,18 +61,21 @@ fn every_word_of_a_choice_has_a_variant() {
 }
 
 #[test]
-fn backup_copy_interval_is_a_hidden_alias() {
-    let expected = config(&["--backup-to=b", "--backup-full-interval=2h"]);
-    assert_ne!(expected, config(&["--backup-to=b"]));
-    assert_eq!(config(&["--backup-to=b", "--backup-copy-interval=2h"]), expected);
-    for variable in ["ETCD_BACKUP_COPY_INTERVAL", "CALLBOARD_BACKUP_COPY_INTERVAL"] {
-        let LoadedConfig { config, notices, .. } = loaded(&["--backup-to=b"], &[(variable, "2h")]);
-        assert_eq!((&config, notices.len()), (&expected, 0), "{variable}");
+fn a_former_name_is_an_error_that_has_the_current_one() {
+    for (result, current) in [
+        (try_load(&["--backup-copy-interval=2h"], &[]), "--backup-full-interval"),
+        (try_load(&["-backup-copy-interval", "2h"], &[]), "--backup-full-interval"),
+        (try_load(&[], &[("ETCD_BACKUP_COPY_INTERVAL", "2h")]), "ETCD_BACKUP_FULL_INTERVAL"),
+        (
+            try_load(&[], &[("CALLBOARD_BACKUP_COPY_INTERVAL", "2h")]),
+            "CALLBOARD_BACKUP_FULL_INTERVAL",
+        ),
+        (from_file("x.toml", "backup-copy-interval = '2h'"), "backup-full-interval"),
+        (from_file("x.yaml", "backup-copy-interval: 2h"), "backup-full-interval"),
+    ] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.ends_with(&format!("has been renamed; use {current}")), "{error}");
     }
-    let file = from_file("x.toml", "backup-to = 'b'\nbackup-copy-interval = '2h'").unwrap();
-    assert_eq!(file.config, expected);
-    let help = flags::command().render_long_help().to_string();
-    assert!(help.contains("--backup-full-interval") && !help.contains("backup-copy-interval"));
 }
 
 /// The flags of etcd 2.3 and 3.4 to 3.7, taken from their sources. 2.3's --addr, --bind-addr,

@@ -7,7 +7,7 @@ use std::{
 
 use callboard_common::{
     activity::{ClientLoad, ClientName, ClientsReport, Unavailable, WatchersReport},
-    named_watchers::{NamedWatchers, OutdatedMember},
+    named_watchers::NamedWatchers,
 };
 
 use super::{
@@ -62,7 +62,7 @@ pub fn watchers(
     wait: Duration,
 ) -> WatchersReport {
     let Parts { mut responses, unavailable } = parts;
-    let named = Some(named_watchers(&mut responses, missing, limit, wait));
+    let named = named_watchers(&mut responses, missing, limit, wait);
     let mut report = WatchersReport { named, unavailable, ..WatchersReport::default() };
     let mut replaced = BTreeSet::new();
     // For each fingerprint, its polls and the names of the members that have any.
@@ -105,7 +105,7 @@ pub fn watchers(
     }
     let processes = || responses.iter().flat_map(|(_, part)| &part.processes);
     let repeated = processes().count() - processes().collect::<BTreeSet<_>>().len();
-    report.distinct = Some(report.total.saturating_sub(repeated));
+    report.distinct = report.total.saturating_sub(repeated);
     let can_hide = |(sum, members): &&(Polls, Vec<&str>)| {
         needs_certainty && members.len() > 1 && sum.has_gap && sum.are_of_several_clients()
     };
@@ -135,24 +135,17 @@ fn named_watchers(
     limit: usize,
     wait: Duration,
 ) -> NamedWatchers {
-    let (MissingNames { mut requests, unknown_members }, mut outdated) = (missing, Vec::new());
+    let MissingNames { mut requests, unknown_members } = missing;
     for (member, part) in &mut *responses {
-        if !part.has_named_processes {
-            let before = if part.named.is_some() { "0.9.0" } else { "0.8.0" }.to_owned();
-            outdated.push(OutdatedMember { member: member.name.clone(), before });
-        }
-        for mut request in part.named.take().unwrap_or_default() {
+        for mut request in part.named.drain(..) {
             request.watcher.member.clone_from(&member.name);
-            if !part.has_named_processes {
-                request.discount_if_absent();
-            }
             requests.push(request);
         }
     }
     let seconds_left = responses.iter().map(|(_, part)| part.restart_seconds_left).max();
     let uptime = |left: u64| RETENTION.as_secs().saturating_sub(left) as f64;
     NamedWatchers {
-        outdated: Some(outdated),
+        outdated: Some(Vec::new()), // clients of 0.9.0 take its absence for an older server
         unknown_members: Some(unknown_members),
         restarted_seconds: seconds_left.filter(|left| *left > 0).map(uptime),
         ..named::combine(requests, limit, wait)

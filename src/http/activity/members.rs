@@ -121,7 +121,7 @@ pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWat
     let report = move || {
         let (state, member) = (|| published.state.load_full(), published.identity.member_id);
         lag::report(&table, state, member.0, &query).map(|mut report| {
-            report.named.get_or_insert_default().append(&mut remembered.own(&query.keys));
+            report.named.append(&mut remembered.own(&query.keys));
             report
         })
     };

@@ -184,8 +184,7 @@ async fn watchers(
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
     let (wait, keys) = (query.disconnected_within, query.keys.clone());
     let mut parts = members::collect(api, &target, members::own_watchers(api, query)).await;
-    for request in parts.responses.iter_mut().filter_map(|(_, part)| part.named.as_mut()).flatten()
-    {
+    for request in parts.responses.iter_mut().flat_map(|(_, part)| &mut part.named) {
         request.protect_reason(|keys| api.authorize_read(caller, keys).is_ok());
     }
     let shared = Arc::clone(api);

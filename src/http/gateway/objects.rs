@@ -8,6 +8,7 @@ use std::{
 
 use actix_http::Payload;
 use bytes::{Buf as _, Bytes, BytesMut};
+use callboard_common::text::BYTE_ORDER_MARK;
 use futures_util::Stream;
 
 use super::reader::{JsonReader, excerpt, invalid};
@@ -18,9 +19,6 @@ const DEPTH_MAX: usize = 128;
 
 const TOO_DEEP: RpcError = RpcError::new(Code::InvalidArgument, "exceeded max depth");
 const INCOMPLETE: RpcError = RpcError::new(Code::InvalidArgument, "unexpected EOF");
-
-/// May precede the first object.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The error for input that does not start with an object.
 fn not_an_object(text: &[u8]) -> RpcError {
@@ -97,8 +95,9 @@ impl JsonSplitter {
     /// Returns the next object, or `None` if more input is needed.
     fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
         if self.depth == 0 {
-            let is_blank =
-                |byte: &&u8| byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(byte);
+            let is_blank = |byte: &&u8| {
+                byte.is_ascii_whitespace() || BYTE_ORDER_MARK.as_bytes().contains(byte)
+            };
             let blank_len = self.buffer.iter().take_while(is_blank).count();
             self.buffer.advance(blank_len);
         }

@@ -6,6 +6,7 @@
 //! Unknown fields, `null` fields and trailing data are ignored.
 
 use bytes::Bytes;
+use callboard_common::text::BYTE_ORDER_MARK;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::{
@@ -17,7 +18,7 @@ use crate::http::v3::error::RpcError;
 
 /// Converts a request for the RPC at this gRPC path. Empty input is treated as an empty request.
 pub fn to_protobuf(path: &str, json: &[u8]) -> Result<Bytes, RpcError> {
-    let json = json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(json); // a byte order mark
+    let json = json.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(json);
     let mut request = RequestReader { json, reader: JsonReader::new(json), out: Vec::new() };
     let Some(message) = request_of(path).filter(|_| request.reader.peek().is_some()) else {
         return Ok(Bytes::new());

@@ -6,7 +6,7 @@ use super::PeerApiContext;
 use crate::{
     freshness::FreshnessState,
     types::Version,
-    wire::{Hello, HelloError},
+    wire::{Hello, HelloError, hello::check_release},
 };
 
 /// Validates the handshake of a stream or a snapshot transfer, and records the sender.
@@ -27,7 +27,7 @@ pub(super) async fn accepted(
     }
     hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
     // An outdated member is not recorded, so that it can still take its ID after an upgrade.
-    let release = hello.check_release();
+    let release = check_release(&hello.server_version);
     if let Some(peer) = published.peers.load().get(&hello.from) {
         peer.set_required_release(release.is_err().then_some(Version::OLDEST_PEER));
     }
@@ -36,14 +36,13 @@ pub(super) async fn accepted(
     if !api.knows(hello.from) {
         (api.contact)(hello.from, hello.peer_urls.clone());
     }
-    if let Some(theirs) = &hello.introduction {
-        // An ID that no quorum knows may still be taken by another directory, so it is not bound yet.
-        if !theirs.is_witnessed(hello.from, hello.to, published.state.load().membership()) {
-            return Err(HelloError::NotWitnessed);
-        }
-        api.registry.record_roster(hello.from, &theirs.roster, published).await?;
-        published.history.update_fingerprints(|own| own.merge(&theirs.fingerprints));
+    let theirs = &hello.introduction;
+    // An ID that no quorum knows may still be taken by another directory, so it is not bound yet.
+    if !theirs.is_witnessed(hello.from, hello.to, published.state.load().membership()) {
+        return Err(HelloError::NotWitnessed);
     }
+    api.registry.record_roster(hello.from, &theirs.roster, published).await?;
+    published.history.update_fingerprints(|own| own.merge(&theirs.fingerprints));
     published.set_store_limit(hello.from, hello.store_bytes_max);
     api.registry.record_memory(&hello, published).await;
     Ok(hello)

@@ -71,7 +71,7 @@ impl PeerRegistry {
         };
         let kinship = match is_own_cluster {
             _ if hello.protocol != PROTOCOL => Kinship::Same,
-            true if from != own => published.compare_history(from, hello.introduction.as_ref()),
+            true if from != own => published.compare_history(from, &hello.introduction),
             false if is_listed_elsewhere() => Kinship::Different,
             _ => Kinship::Same,
         };
@@ -87,7 +87,7 @@ impl PeerRegistry {
             Kinship::Unknown => return Err(HelloError::Starting),
             Kinship::Different => {}
         }
-        let store = hello.introduction.as_ref().map(|theirs| theirs.store).unwrap_or_default();
+        let store = hello.introduction.store;
         published.report_conflict(from, store);
         let caller = Caller { member: from, peer_urls: hello.peer_urls.clone(), store };
         let stored = self.with_known(move |known| {
@@ -98,13 +98,10 @@ impl PeerRegistry {
         if let Some(stored) = stored.await {
             (self.superseded)(stored);
         }
-        // Earlier releases know no histories, and get the response that they expect.
-        Err(match hello.introduction {
-            _ if !is_own_cluster => {
-                HelloError::WrongCluster { own: cluster, theirs: hello.cluster }
-            }
-            Some(_) => HelloError::DifferentHistory,
-            None => HelloError::UnknownMember { from },
+        Err(if is_own_cluster {
+            HelloError::DifferentHistory
+        } else {
+            HelloError::WrongCluster { own: cluster, theirs: hello.cluster }
         })
     }
 

@@ -82,7 +82,6 @@ async fn open(api: Arc<PeerApiContext>, dialer: Arc<Dialer>, peer: Member, requi
         }
         let is_recorded = api.registry.connected().await.contains(&peer.id);
         let direction = Direction::Reverse { is_recorded };
-        // Releases before 0.4.0 respond with 404.
         let Ok((connected, headers)) =
             dial(&dialer, (peer.id, url), direction, &api.published).await
         else {

@@ -206,7 +206,9 @@ async fn connection(
     let (io, read_already) = (parts.io.into_inner(), parts.read_buf);
     match roster_size {
         None => stream::read(api, (peer, address), io, read_already).await,
-        Some(_) => api.reverse_streams.offer(peer, Connected { io, read_already, roster_size }),
+        Some(roster_size) => {
+            api.reverse_streams.offer(peer, Connected { io, read_already, roster_size });
+        }
     }
 }
 
@@ -293,7 +295,7 @@ fn switch_protocols(
     headers.extend(hello.headers().into_iter().filter_map(|(name, value)| {
         Some((header::HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
     }));
-    let roster_size = hello.introduction.filter(|_| is_reverse).map(|own| own.roster.size());
+    let roster_size = is_reverse.then(|| hello.introduction.roster.size());
     (response, Some(Upgrade { peer, roster_size, socket: hyper::upgrade::on(&mut request) }))
 }
 

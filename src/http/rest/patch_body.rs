@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, iter};
 
 use actix_http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard_common::text::BYTE_ORDER_MARK;
 use serde::de::IgnoredAny;
 
 use super::RestError;
@@ -34,7 +35,7 @@ pub fn count_keys(body: &[u8], keys_max: usize) -> Result<usize, RestError> {
 
 fn text_of(body: &[u8]) -> Result<&str, RestError> {
     let text = str::from_utf8(body).map_err(|_| RestError::bad("the body is not UTF-8"))?;
-    Ok(text.trim_start_matches('\u{feff}'))
+    Ok(text.trim_start_matches(BYTE_ORDER_MARK))
 }
 
 /// Parses a body that [`count_keys`] has accepted.

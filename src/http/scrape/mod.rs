@@ -6,9 +6,8 @@ use std::sync::{
 };
 
 use actix_http::StatusCode;
-use callboard_common::mailboxes::{
-    MAILBOX_DEMAND, MAILBOX_DEPTH, WATCH_MAILBOX_DEPTH, depth_metric,
-};
+use callboard_common::mailboxes::depth_metric;
+use callboard_common::metric_names;
 use callboard_common::named_watchers::Verdict;
 use prometheus::core::Metric as _;
 
@@ -26,9 +25,8 @@ use crate::{
     actors::mailbox::WAIT_BOUNDS_MICROS,
     metrics::{
         Kind::{Counter, Gauge, Histogram},
-        MailboxMetrics, Metrics, Page, REJOIN_STEPS,
+        MailboxMetrics, Metrics, Page,
     },
-    published::Unavailable,
     service::{ApiContext, limits::RequestClass},
     storage::roster::StoreSummary,
     tls::CertificateMetrics,
@@ -52,7 +50,11 @@ pub fn text(api: &ApiContext, shows_users: bool) -> String {
 /// of 0, would be misleading.
 pub fn text_at_startup(metrics: &Metrics, conflicts: &[(MemberId, StoreSummary)]) -> String {
     Page::text(|page| {
-        for family in metrics.families().iter().filter(|family| family.name() == REJOIN_STEPS) {
+        for family in metrics
+            .families()
+            .iter()
+            .filter(|family| family.name() == metric_names::REJOIN_STEPS_TOTAL)
+        {
             page.registered(family);
         }
         has_leader(page, false);
@@ -64,7 +66,7 @@ pub fn text_at_startup(metrics: &Metrics, conflicts: &[(MemberId, StoreSummary)]
 pub(super) fn write(page: &mut Page, api: &ApiContext, shows_users: bool) {
     for family in api.monitoring.metrics.families() {
         // The WAL is preallocated, so it may not have noticed yet.
-        if family.name() == "callboard_disk_full" && api.published.obstacles.lacks_space() {
+        if family.name() == metric_names::DISK_FULL && api.published.obstacles.lacks_space() {
             page.gauge(family.name(), family.help(), 1);
         } else {
             page.registered(&family);
@@ -97,7 +99,7 @@ fn load(cell: &AtomicU64) -> u64 {
 
 fn has_leader(page: &mut Page, has_leader: bool) {
     let help = "Whether or not a leader exists. 1 is existence, 0 is not.";
-    page.gauge("etcd_server_has_leader", help, has_leader.into());
+    page.gauge(metric_names::ETCD_SERVER_HAS_LEADER, help, has_leader.into());
 }
 
 /// Only the numbers, because the page may be open to users who may not list the watchers.
@@ -105,7 +107,7 @@ fn named_watchers(page: &mut Page, api: &ApiContext) {
     let named = api.monitoring.watchers.count_named();
     let counts = [named.rejected, named.pending, named.applied].map(|count| count as u64);
     let help = "Named watchers by what they have last told this member, within three minutes.";
-    page.family(Gauge, "callboard_named_watchers", help)
+    page.family(Gauge, metric_names::NAMED_WATCHERS, help)
         .by("state", Verdict::ALL.map(Verdict::name).into_iter().zip(counts));
 }
 
@@ -114,44 +116,44 @@ fn server(page: &mut Page, api: &ApiContext) {
     let raft = &published.raft;
     has_leader(page, raft.leader().is_some());
     page.gauge(
-        "etcd_server_is_leader",
+        metric_names::ETCD_SERVER_IS_LEADER,
         "Whether or not this member is a leader. 1 if is, 0 otherwise.",
         u64::from(published.is_leader()),
     );
     let state = published.state.load();
     let own = state.membership().member(published.identity.member_id);
     page.gauge(
-        "etcd_server_is_learner",
+        metric_names::ETCD_SERVER_IS_LEARNER,
         "Whether or not this member is a learner. 1 if is, 0 otherwise.",
         u64::from(own.is_some_and(|member| member.learner)),
     );
     page.gauge(
-        "callboard_max_learners",
+        metric_names::MAX_LEARNERS,
         "The value of the option max-learners.",
         api.settings.max_learners as u64,
     );
     page.counter(
-        "etcd_server_leader_changes_seen_total",
+        metric_names::ETCD_SERVER_LEADER_CHANGES_SEEN_TOTAL,
         "The number of leader changes seen.",
         load(&raft.leader_changes),
     );
     page.gauge(
-        "etcd_server_proposals_committed_total",
+        metric_names::ETCD_SERVER_PROPOSALS_COMMITTED_TOTAL,
         "The total number of consensus proposals committed.",
         raft.commit().0,
     );
     page.gauge(
-        "etcd_server_proposals_applied_total",
+        metric_names::ETCD_SERVER_PROPOSALS_APPLIED_TOTAL,
         "The total number of consensus proposals applied.",
         raft.applied().0,
     );
     page.gauge(
-        "etcd_server_proposals_pending",
+        metric_names::ETCD_SERVER_PROPOSALS_PENDING,
         "The current number of pending proposals to commit.",
         load(&raft.pending),
     );
     page.counter(
-        "etcd_server_proposals_failed_total",
+        metric_names::ETCD_SERVER_PROPOSALS_FAILED_TOTAL,
         "The total number of failed proposals seen.",
         load(&raft.failed),
     );
@@ -182,19 +184,19 @@ fn server(page: &mut Page, api: &ApiContext) {
     );
     let help = "1 while this member cannot serve, with the reason.";
     let reason = published.availability().reason().map(|reason| (reason.name(), 1));
-    page.family(Gauge, Unavailable::METRIC, help).by("reason", reason);
+    page.family(Gauge, metric_names::UNAVAILABLE, help).by("reason", reason);
     page.gauge(
         "callboard_disk_unwritable",
         "1 while this member sends clients elsewhere because its disk is full or stalled.",
         u64::from(published.disk.is_unwritable()),
     );
     page.gauge(
-        "callboard_disk_detached",
+        metric_names::DISK_DETACHED,
         "1 while the data or WAL directory is no longer at its path.",
         u64::from(published.disk.is_detached()),
     );
     page.gauge(
-        "callboard_cors_any_origin",
+        metric_names::CORS_ANY_ORIGIN,
         "1 if the cors option allows all origins, 0 otherwise.",
         u64::from(Cors::new(&api.settings.cors).allows_any()),
     );
@@ -202,7 +204,7 @@ fn server(page: &mut Page, api: &ApiContext) {
     let help =
         "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.";
     let id = format!("{:x}", published.identity.member_id);
-    page.family(Gauge, "etcd_server_id", help).sample(&[("server_id", &id)], 1);
+    page.family(Gauge, metric_names::ETCD_SERVER_ID, help).sample(&[("server_id", &id)], 1);
     let help = "Which version is running. 1 for 'server_version' label with current version.";
     page.family(Gauge, "etcd_server_version", help).by("server_version", [(ETCD_VERSION, 1)]);
     let help =
@@ -210,7 +212,7 @@ fn server(page: &mut Page, api: &ApiContext) {
     page.family(Gauge, "etcd_cluster_version", help)
         .by("cluster_version", [(cluster_version(), 1)]);
     let help = "Always 1, with the Callboard version in the version label.";
-    page.family(Gauge, "callboard_build_info", help)
+    page.family(Gauge, metric_names::BUILD_INFO, help)
         .by("version", [(env!("CARGO_PKG_VERSION"), 1)]);
 }
 
@@ -239,10 +241,10 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     let of = |read: fn(&CertificateMetrics) -> u64| used.clone().map(move |it| (it.0, read(&it.1)));
     let help = "The time at which the certificate or its CA expires, in Unix seconds.";
     let expiries = of(|it| it.not_after.load(Ordering::Relaxed).max(0).unsigned_abs());
-    page.family(Gauge, "callboard_tls_certificate_not_after_seconds", help)
+    page.family(Gauge, metric_names::TLS_CERTIFICATE_NOT_AFTER_SECONDS, help)
         .by("of", expiries.filter(|&(_, time)| time > 0)); // 0 stands for no certificate
     let help = "The time at which warnings about the certificate's expiry begin, in Unix seconds.";
-    let mut family = page.family(Gauge, "callboard_tls_certificate_warn_after_seconds", help);
+    let mut family = page.family(Gauge, metric_names::TLS_CERTIFICATE_WARN_AFTER_SECONDS, help);
     for (of, it) in used.clone().filter(|(_, it)| it.not_after.load(Ordering::Relaxed) > 0) {
         let part = if it.expires_with_ca.load(Ordering::Relaxed) { "ca" } else { "certificate" };
         let source = if it.is_from_setup.load(Ordering::Relaxed) { "setup" } else { "other" };
@@ -255,10 +257,10 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     page.family(Counter, "callboard_tls_reload_failures_total", help)
         .by("of", of(|it| load(&it.reload_failures)));
     let help = "Whether the current certificate files were rejected.";
-    page.family(Gauge, "callboard_tls_last_reload_failed", help)
+    page.family(Gauge, metric_names::TLS_LAST_RELOAD_FAILED, help)
         .by("of", of(|it| it.has_reload_failed.load(Ordering::Relaxed).into()));
     let help = "Whether the member's trusted CAs have stopped validating its own certificate.";
-    page.family(Gauge, "callboard_tls_certificate_untrusted", help)
+    page.family(Gauge, metric_names::TLS_CERTIFICATE_UNTRUSTED, help)
         .by("of", of(|it| it.is_untrusted.load(Ordering::Relaxed).into()));
 }
 
@@ -275,40 +277,40 @@ fn client_certificates(page: &mut Page, api: &ApiContext, shows_users: bool) {
         clients = vec![(String::new(), earliest)];
     }
     let help = "The expiry time of a client certificate that expires soon, in Unix seconds.";
-    page.family(Gauge, "callboard_tls_client_certificate_not_after_seconds", help)
+    page.family(Gauge, metric_names::TLS_CLIENT_CERTIFICATE_NOT_AFTER_SECONDS, help)
         .by("user", clients.iter().map(|(name, time)| (name.as_str(), time.unsigned_abs())));
 }
 
 fn mailboxes(page: &mut Page, mailboxes: &[Arc<dyn MailboxMetrics>]) {
     let all = || mailboxes.iter();
     for (name, help) in [
-        (MAILBOX_DEPTH, "Messages queued in the mailbox."),
-        (WATCH_MAILBOX_DEPTH, "Revisions queued for the fullest watch stream."),
+        (metric_names::MAILBOX_DEPTH, "Messages queued in the mailbox."),
+        (metric_names::MAILBOX_WATCH_DEPTH, "Revisions queued for the fullest watch stream."),
     ] {
         let included = all().filter(|it| depth_metric(it.name()) == name);
         page.family(Gauge, name, help)
             .by("mailbox", included.map(|it| (it.name(), it.depth() as u64)));
     }
-    page.family(Gauge, "callboard_mailbox_capacity", "Capacity of the mailbox, in messages.")
+    page.family(Gauge, metric_names::MAILBOX_CAPACITY, "Capacity of the mailbox, in messages.")
         .by("mailbox", all().map(|it| (it.name(), it.capacity() as u64)));
     let help = "Highest depth of the mailbox in the last one to two minutes.";
-    page.family(Gauge, "callboard_mailbox_peak", help)
+    page.family(Gauge, metric_names::MAILBOX_PEAK, help)
         .by("mailbox", all().map(|it| (it.name(), it.peak().get() as u64)));
     let help = "The recent peak, or the queued and rejected messages of the largest burst at the \
                 current capacity if they were more.";
-    page.family(Gauge, MAILBOX_DEMAND, help)
+    page.family(Gauge, metric_names::MAILBOX_DEMAND, help)
         .by("mailbox", all().map(|it| (it.name(), it.demand() as u64)));
     let help = "Messages rejected or delayed because the mailbox was full.";
-    page.family(Counter, "callboard_mailbox_overflows_total", help)
+    page.family(Counter, metric_names::MAILBOX_OVERFLOWS_TOTAL, help)
         .by("mailbox", all().map(|it| (it.name(), it.overflows())));
     let help = "Bytes queued in the mailbox, for mailboxes with a byte limit.";
     page.family(Gauge, "callboard_mailbox_bytes", help)
         .by("mailbox", all().filter_map(|it| Some((it.name(), it.bytes()? as u64))));
     let help = "Requests rejected because the mailbox was full.";
-    page.family(Counter, "callboard_mailbox_rejected_total", help)
+    page.family(Counter, metric_names::MAILBOX_REJECTED_TOTAL, help)
         .by("mailbox", all().map(|it| (it.name(), it.rejected())));
     let help = "Time that messages spent in the mailbox.";
-    let mut family = page.family(Histogram, "callboard_mailbox_queue_seconds", help);
+    let mut family = page.family(Histogram, metric_names::MAILBOX_QUEUE_SECONDS, help);
     for mailbox in mailboxes {
         let Some((counts, sum, count)) = mailbox.queue_time() else { continue };
         let buckets = WAIT_BOUNDS_MICROS.iter().map(|&bound| bound as f64 / 1e6).zip(counts);
@@ -320,28 +322,28 @@ fn limits(page: &mut Page, api: &ApiContext) {
     let limits = &api.limits;
     let connections = &limits.connections;
     let open = connections.open.load(Ordering::Relaxed) as u64;
-    page.gauge("callboard_connections", "Open client connections.", open);
+    page.gauge(metric_names::CONNECTIONS, "Open client connections.", open);
     let help = "Client connections rejected because of a limit.";
-    let mut family = page.family(Counter, "callboard_connections_refused_total", help);
+    let mut family = page.family(Counter, metric_names::CONNECTIONS_REFUSED_TOTAL, help);
     family.sample(&[("beyond", "listener")], load(&connections.rejected_by_listener));
     family.sample(&[("beyond", "address")], load(&connections.rejected_by_address));
     let help = "Client connections rejected because the member lacks a resource.";
-    let mut family = page.family(Counter, "callboard_connections_starved_total", help);
+    let mut family = page.family(Counter, metric_names::CONNECTIONS_STARVED_TOTAL, help);
     family.sample(&[("resource", "open-files")], load(&connections.rejected_for_files));
     family.sample(&[("resource", "memory")], load(&connections.rejected_for_memory));
     let classes = RequestClass::ALL.map(|class| (class.name(), limits.class(class)));
     let help = "Requests in flight, by class.";
-    let mut family = page.family(Gauge, "callboard_requests_under_way", help);
+    let mut family = page.family(Gauge, metric_names::REQUESTS_UNDER_WAY, help);
     family.by("class", classes.map(|(class, limiter)| (class, limiter.used() as u64)));
     family.sample(&[("class", "large")], api.budgets.large_reads.running() as u64);
     let help = "Requests rejected because of the limit of their class.";
-    let mut family = page.family(Counter, "callboard_requests_refused_total", help);
+    let mut family = page.family(Counter, metric_names::REQUESTS_REFUSED_TOTAL, help);
     family.by("class", classes.map(|(class, limiter)| (class, limiter.rejected())));
     family.sample(&[("class", "large-writes")], load(&limits.large_writes_rejected));
     family.sample(&[("class", "large")], 0); // counted by the `large-reads` mailbox
     let (help, is_set) =
         ("Whether v2-poll-first-event-only is set.", limits.is_v2_poll_first_event_only());
-    page.gauge("callboard_v2_poll_first_event_only", help, is_set.into());
+    page.gauge(metric_names::V2_POLL_FIRST_EVENT_ONLY, help, is_set.into());
     let waiting = api.budgets.response_bytes() as u64;
     page.gauge(
         "callboard_response_bytes",
@@ -349,7 +351,7 @@ fn limits(page: &mut Page, api: &ApiContext) {
         waiting,
     );
     page.counter(
-        "callboard_responses_refused_total",
+        metric_names::RESPONSES_REFUSED_TOTAL,
         "Always 0: reads wait for max-response-bytes.",
         0,
     );
@@ -360,7 +362,7 @@ fn audit_log(page: &mut Page, api: &ApiContext) {
     let metrics = log.metrics();
     for (name, help, value) in [
         ("callboard_audit_lines_total", "Lines written to the audit log.", &metrics.written),
-        ("callboard_audit_dropped_total", "Audit log lines that were dropped.", &metrics.dropped),
+        (metric_names::AUDIT_DROPPED_TOTAL, "Audit log lines that were dropped.", &metrics.dropped),
         ("callboard_audit_errors_total", "Failed writes to the audit log.", &metrics.errors),
     ] {
         page.counter(name, help, load(value));

@@ -2,6 +2,8 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use callboard_common::metric_names;
+
 use super::load;
 use crate::{
     clock::moment,
@@ -43,16 +45,18 @@ pub fn write(page: &mut Page, published: &PublishedState) {
         }
     };
     let help = "The current number of active peer connections.";
-    of_links(Gauge, "etcd_network_active_peers", help, |peer| peer.active_since().is_some().into());
+    of_links(Gauge, metric_names::ETCD_NETWORK_ACTIVE_PEERS, help, |peer| {
+        peer.active_since().is_some().into()
+    });
     let help = "1 while a peer cannot be reached, and receives on a stream that it has opened.";
-    of_links(Gauge, "callboard_peer_stream_reversed", help, |peer| {
+    of_links(Gauge, metric_names::PEER_STREAM_REVERSED, help, |peer| {
         peer.is_reversed.load(Ordering::Relaxed).into()
     });
     let help = "The total number of disconnected peers.";
     of_links(Counter, "etcd_network_disconnected_peers_total", help, |it| load(&it.disconnects));
 
     let help = "1 for each peer that is rejected until it is upgraded to this release.";
-    let mut family = page.family(Gauge, "callboard_peer_required_release", help);
+    let mut family = page.family(Gauge, metric_names::PEER_REQUIRED_RELEASE, help);
     for (id, release) in peers.iter().filter_map(|(id, it)| Some((id, it.required_release()?))) {
         family.sample(&[("Remote", id), ("release", &release.to_string())], 1);
     }
@@ -60,13 +64,14 @@ pub fn write(page: &mut Page, published: &PublishedState) {
     let uploads = peers.iter().filter_map(|(id, peer)| Some((&id[..], peer.snapshot_progress()?)));
     let uploads: Vec<_> = uploads.collect();
     let help = "The size of the snapshot that a peer is receiving; 0 while it is being written.";
-    page.family(Gauge, "callboard_peer_snapshot_size_bytes", help)
+    page.family(Gauge, metric_names::PEER_SNAPSHOT_SIZE_BYTES, help)
         .by("To", uploads.iter().map(|&(id, progress)| (id, progress.size)));
     let help = "The bytes of the snapshot that have been sent to a peer.";
-    page.family(Gauge, "callboard_peer_snapshot_sent_bytes", help)
+    page.family(Gauge, metric_names::PEER_SNAPSHOT_SENT_BYTES, help)
         .by("To", uploads.iter().map(|&(id, progress)| (id, progress.sent)));
     let help = "Round-Trip-Time histogram between peers";
-    let mut family = page.family(Histogram, "etcd_network_peer_round_trip_time_seconds", help);
+    let mut family =
+        page.family(Histogram, metric_names::ETCD_NETWORK_PEER_ROUND_TRIP_TIME_SECONDS, help);
     for (id, peer) in &peers {
         let trips = peer.round_trips();
         let buckets = ROUND_TRIP_BOUNDS.into_iter().zip(trips.buckets);
@@ -80,14 +85,14 @@ pub fn write_replicas(page: &mut Page, published: &PublishedState, tick: Duratio
     if published.is_replica() {
         let age = published.freshness.get().confirmation.map(|it| it.age(moment()).as_secs_f64());
         let help = "On a replica, the time since it last confirmed that its data was current; infinite if unknown.";
-        page.family(Gauge, "callboard_replica_data_age_seconds", help)
+        page.family(Gauge, metric_names::REPLICA_DATA_AGE_SECONDS, help)
             .float(&[], age.unwrap_or(f64::INFINITY));
     }
     if !published.is_leader() || state.membership().replicas().next().is_none() {
         return;
     }
     let help = "On the leader, the time since a replica had every committed write; infinite if it has not had them since the election.";
-    let mut family = page.family(Gauge, "callboard_replica_lag_seconds", help);
+    let mut family = page.family(Gauge, metric_names::REPLICA_LAG_SECONDS, help);
     for replica in state.members().iter().filter(|member| member.is_replica()) {
         let ticks = peers.get(&replica.id).and_then(|peer| peer.lag_ticks());
         let seconds = ticks.map(|ticks| tick.saturating_mul(ticks as u32).as_secs_f64());
@@ -100,7 +105,7 @@ pub fn write_replicas(page: &mut Page, published: &PublishedState, tick: Duratio
 pub fn write_orphans(page: &mut Page, published: &PublishedState) {
     let orphans = published.orphans.list(published.state.load().membership());
     let help = "1 for each replica that a restore or force-new-cluster has left out, and that still serves its old data.";
-    let mut family = page.family(Gauge, "callboard_orphaned_replica", help);
+    let mut family = page.family(Gauge, metric_names::ORPHANED_REPLICA, help);
     for (id, orphan) in orphans {
         let (id, urls) = (format!("{id:x}"), orphan.peer_urls.join(","));
         family.sample(&[("Remote", &id), ("name", &orphan.name), ("peer_urls", &urls)], 1);
@@ -118,7 +123,7 @@ pub fn write_port(page: &mut Page, metrics: &PeerPortMetrics) {
 pub fn write_origin(page: &mut Page, published: &PublishedState) {
     let is_adopted = published.history.update(|known| known.roster().adopted_at().is_some());
     let help = "1 if the cluster began by adopting etcd's data directories.";
-    page.gauge("callboard_cluster_adopted", help, u64::from(is_adopted));
+    page.gauge(metric_names::CLUSTER_ADOPTED, help, u64::from(is_adopted));
 }
 
 /// Writes the metrics for the peers that have a different history.
@@ -130,9 +135,9 @@ pub fn write_conflicts(page: &mut Page, conflicts: &[(MemberId, StoreSummary)]) 
     }
     let peers: Vec<_> = conflicts.iter().map(|(id, store)| (format!("{id:x}"), store)).collect();
     let help = "The revision of a peer that has a different history; 0 if it is unknown.";
-    page.family(Gauge, "callboard_history_conflict_revision", help)
+    page.family(Gauge, metric_names::HISTORY_CONFLICT_REVISION, help)
         .by("Remote", peers.iter().map(|(id, store)| (&id[..], store.revision.0)));
     let help = "The number of keys of a peer that has a different history.";
-    page.family(Gauge, "callboard_history_conflict_keys", help)
+    page.family(Gauge, metric_names::HISTORY_CONFLICT_KEYS, help)
         .by("Remote", peers.iter().map(|(id, store)| (&id[..], store.keys)));
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use callboard_common::metric_names;
+
 use super::load;
 use crate::{
     actors::dns::RESPONSE_CODES,
@@ -19,23 +21,23 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         catalog.instance_count() as u64,
     );
     page.gauge(
-        "callboard_services_skipped_keys",
+        metric_names::SERVICES_SKIPPED_KEYS,
         "Keys under the services prefix that are not valid instances.",
         catalog.skipped_count(&keys) as u64,
     );
     page.gauge(
-        "callboard_services_largest_service_instances",
+        metric_names::SERVICES_LARGEST_SERVICE_INSTANCES,
         "Registered instances of the largest service.",
         catalog.largest_service_size() as u64,
     );
     let Some(dns) = &api.monitoring.dns else { return };
     page.gauge(
-        "callboard_dns_address_limit",
+        metric_names::DNS_ADDRESS_LIMIT,
         "The value of dns-address-limit; 0 if responses have all addresses.",
         dns.address_limit.unwrap_or(0) as u64,
     );
     page.gauge(
-        "callboard_dns_authorized",
+        metric_names::DNS_AUTHORIZED,
         "0 if DNS refuses all queries because dns-user may not read any service, 1 otherwise.",
         u64::from(!dns.user.readable_part(state.auth(), &keys).is_empty()),
     );

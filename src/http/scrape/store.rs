@@ -1,8 +1,6 @@
 //! Metrics for the keyspace and v2 operations.
 
-use callboard_common::trials::OPEN_TRIALS_METRIC;
-
-use callboard_common::capacity::capacity;
+use callboard_common::{capacity::capacity, metric_names};
 
 use super::load;
 use crate::{
@@ -18,7 +16,7 @@ use crate::{
 fn write_cluster_version(page: &mut Page, version: ClusterVersion) {
     let (version, latest) = (version.to_string(), ClusterVersion::LATEST.to_string());
     let help = "The cluster version, and the latest one that this member supports. Always 1.";
-    page.family(Gauge, "callboard_cluster_version_info", help)
+    page.family(Gauge, metric_names::CLUSTER_VERSION_INFO, help)
         .sample(&[("version", version.as_str()), ("latest", latest.as_str())], 1);
 }
 
@@ -29,65 +27,65 @@ pub fn write(page: &mut Page, api: &ApiContext) {
     let bytes = state.size_bytes();
     // There is no fragmentation: all allocated bytes are in use.
     page.gauge(
-        "etcd_mvcc_db_total_size_in_bytes",
+        metric_names::ETCD_MVCC_DB_TOTAL_SIZE_IN_BYTES,
         "Total size of the underlying database physically allocated in bytes.",
         bytes,
     );
     page.gauge(
-        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        metric_names::ETCD_MVCC_DB_TOTAL_SIZE_IN_USE_IN_BYTES,
         "Total size of the underlying database logically in use in bytes.",
         bytes,
     );
     let help = "Current backend storage quota size in bytes.";
-    let mut family = page.family(Gauge, "etcd_server_quota_backend_bytes", help);
+    let mut family = page.family(Gauge, metric_names::ETCD_SERVER_QUOTA_BACKEND_BYTES, help);
     match api.settings.quota_backend_bytes {
         Some(quota) => family.sample(&[], quota),
         None => family.float(&[], -1.0),
     }
     page.gauge(
-        "callboard_mvcc_history_bytes",
+        metric_names::MVCC_HISTORY_BYTES,
         "Approximate bytes that only history uses. Compaction frees them.",
         state.history_bytes(),
     );
     page.gauge(
-        "callboard_tracked_bytes",
+        metric_names::TRACKED_BYTES,
         "Approximate bytes of the versions of tracked keys. Compaction does not free them.",
         state.kept().map_or(0, KeptVersions::size_bytes),
     );
     page.gauge(
-        OPEN_TRIALS_METRIC,
+        metric_names::OPEN_TRIALS,
         "Deployments that the cluster reverts unless their jobs accept them.",
         state.trials().open().len() as u64,
     );
     page.counter(
-        "callboard_tracked_discarded_versions_total",
+        metric_names::TRACKED_DISCARDED_VERSIONS_TOTAL,
         "Versions of tracked keys that writes have pushed beyond the size limit.",
         state.kept().map_or(0, KeptVersions::discarded),
     );
     page.gauge(
-        "callboard_tracked_discards_from_largest",
+        metric_names::TRACKED_DISCARDS_FROM_LARGEST,
         "Whether the size limit discards versions from the prefix that uses the most.",
         state.kept().is_some_and(|kept| kept.discards_from_largest).into(),
     );
     let memory = &api.published.memory;
     page.gauge(
-        "callboard_memory_data_bytes",
+        metric_names::MEMORY_DATA_BYTES,
         "Estimated memory of the keys, leases, history, kept versions and service catalog.",
         memory.data_bytes(&state),
     );
     page.gauge(
-        "callboard_memory_capacity_bytes",
+        metric_names::MEMORY_CAPACITY_BYTES,
         "Memory that the data may take on this member; 0 if unknown.",
         memory.limit(api.published.identity.member_id).map_or(0, capacity),
     );
     page.gauge(
-        "callboard_memory_largest_write_bytes",
+        metric_names::MEMORY_LARGEST_WRITE_BYTES,
         "Free capacity that a write of max-request-bytes needs on every voter.",
         needed_for(api.settings.max_request_bytes as u64),
     );
     let mut smallest = page.family(
         Gauge,
-        "callboard_memory_smallest_voter_bytes",
+        metric_names::MEMORY_SMALLEST_VOTER_BYTES,
         "Memory of the voter that limits the data, even if that voter is down.",
     );
     if let Some((id, bytes)) = memory.smallest_voter(&state) {
@@ -108,7 +106,7 @@ pub fn write(page: &mut Page, api: &ApiContext) {
     let guest = state.auth().roles().get(GUEST).filter(|_| is_open);
     let granted = || guest.iter().flat_map(|role| &role.permissions);
     let help = "Key ranges that v2 clients can access without credentials.";
-    let mut family = page.family(Gauge, "callboard_auth_anonymous_ranges", help);
+    let mut family = page.family(Gauge, metric_names::AUTH_ANONYMOUS_RANGES, help);
     family.sample(&[("access", "read")], granted().filter(|it| it.read).count() as u64);
     family.sample(&[("access", "write")], granted().filter(|it| it.write).count() as u64);
     page.counter(
@@ -116,14 +114,18 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "Total number of ranges seen by this member.",
         api.monitoring.metrics.mvcc_ranges.get(),
     );
-    page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", state.key_count() as u64);
     page.gauge(
-        "etcd_debugging_mvcc_current_revision",
+        metric_names::ETCD_DEBUGGING_MVCC_KEYS_TOTAL,
+        "Total number of keys.",
+        state.key_count() as u64,
+    );
+    page.gauge(
+        metric_names::ETCD_DEBUGGING_MVCC_CURRENT_REVISION,
         "The current revision of store.",
         state.revision.0,
     );
     page.gauge(
-        "etcd_debugging_mvcc_compact_revision",
+        metric_names::ETCD_DEBUGGING_MVCC_COMPACT_REVISION,
         "The revision of the last compaction in store.",
         state.compacted.0,
     );

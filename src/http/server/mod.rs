@@ -30,7 +30,7 @@ pub use self::accept::{Security, Tls};
 use self::connection_limits::ListenerLimiters;
 use super::grpc::{self, GrpcContext};
 use crate::{
-    actors::mailbox::{send_batch, wake_batch},
+    actors::mailbox::{busy_poll, send_batch, wake_batch},
     http::{
         api_set::ApiSet,
         app::{app, handshake_rejected},
@@ -298,6 +298,7 @@ fn connections<C: Connection>(
             let published = Arc::clone(&api.published);
             send_batch::start(move || !published.peers.load().is_empty());
             wake_batch::start();
+            busy_poll::start(api.settings.busy_poll_time);
             let worker = WorkerContext::new(Arc::clone(&api));
             let app = || map_config(app(&worker, apis, hosts.clone()), |()| AppConfig::default());
             let (is_user, stopping) = (api.settings.client_cert_auth, Arc::clone(&api));

@@ -277,7 +277,7 @@ fn peer_page(status: &StartupStatus, path: &str) -> PeerResponse {
             return json(report);
         }
         if let Some(DeltaRequest { digest, after }) = DeltaRequest::parse(path) {
-            let is_current = report.data.is_some_and(|data| data.digest == digest);
+            let is_current = report.data.digest == digest;
             return match is_current.then(|| codec::encode_delta(state, after)).flatten() {
                 Some(page) => whole(StatusCode::OK, "application/msgpack", page),
                 None => text(StatusCode::NOT_FOUND, "these changes are not available\n"),
@@ -292,7 +292,7 @@ fn peer_page(status: &StartupStatus, path: &str) -> PeerResponse {
             add_introduction(text(StatusCode::PRECONDITION_FAILED, reason), introduction)
         }
         _ => {
-            let busy = Busy { process: Some(status.process) };
+            let busy = Busy { process: status.process };
             text(StatusCode::SERVICE_UNAVAILABLE, busy.to_string())
         }
     }

@@ -1,9 +1,9 @@
 //! Parses query strings and form bodies like Go's `net/url`. Only `/v2/keys` parameters are
 //! retained, so unknown ones use no memory.
 
-use std::{borrow::Cow, fmt::Write as _};
+use std::borrow::Cow;
 
-use callboard_common::percent::invalid_escape;
+use callboard_common::{percent::invalid_escape, quoting::go_quoted};
 use memchr::{memchr, memchr2, memchr3};
 use percent_encoding::percent_decode;
 
@@ -55,7 +55,7 @@ fields! {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
     /// A `%` not followed by two hex digits. The message shows at most three bytes.
-    #[error("invalid URL escape {}", quoted(.0))]
+    #[error("invalid URL escape {}", go_quoted(.0))]
     Escape(Vec<u8>),
     /// A `;`, which is not a separator.
     #[error("invalid semicolon separator in query")]
@@ -133,33 +133,6 @@ fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
     }
     let spaced: Vec<u8> = text.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
     Cow::Owned(percent_decode(&spaced).collect())
-}
-
-/// Quotes like Go's `strconv.Quote`, for the few bytes shown in an error message.
-fn quoted(bytes: &[u8]) -> String {
-    let mut out = String::from("\"");
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '"' => out.push_str("\\\""),
-                '\\' => out.push_str("\\\\"),
-                '\x07' => out.push_str("\\a"),
-                '\x08' => out.push_str("\\b"),
-                '\x0c' => out.push_str("\\f"),
-                '\n' => out.push_str("\\n"),
-                '\r' => out.push_str("\\r"),
-                '\t' => out.push_str("\\t"),
-                '\x0b' => out.push_str("\\v"),
-                c if c.is_ascii_control() => _ = write!(out, "\\x{:02x}", u32::from(c)),
-                c => out.push(c),
-            }
-        }
-        for byte in chunk.invalid() {
-            _ = write!(out, "\\x{byte:02x}");
-        }
-    }
-    out.push('"');
-    out
 }
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ use crate::{
         jobs::run_with,
         limits::RequestClass,
         quota::WriteCost,
+        reads::INLINE_WORK_MAX,
         v2_access::{Credentials, ReadGrant, ReadScope},
     },
     storage::{
@@ -285,15 +286,8 @@ fn read_now(
     key: &[u8],
     recursive: bool,
 ) -> Option<ApiResponse> {
-    const KEYS_MAX: usize = 200;
-    const BYTES_MAX: usize = 1 << 20;
-    let node = match read::file(state, key, recursive) {
-        Some(file) => Ok(file),
-        None if read::has_at_most(state, key, KEYS_MAX, BYTES_MAX) => {
-            read::get(state, key, recursive)
-        }
-        None => return None,
-    };
+    let limit = read::ReadLimit { records: INLINE_WORK_MAX, bytes: 1 << 20 };
+    let node = read::get_within(state, key, recursive, limit)?;
     let body = node.map(|node| event::node_json(node, wall_clock()));
     let len = if let Ok(EncodedResponse::Whole(bytes)) = &body { bytes.len() } else { 0 };
     api.budgets

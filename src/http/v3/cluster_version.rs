@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     RpcHandlers,
-    error::RpcError,
+    error::{Code, RpcError},
     pb::callboardpb::{
         ExposedKey, GetClusterVersionRequest, GetClusterVersionResponse,
         RaiseClusterVersionRequest, RaiseClusterVersionResponse,
@@ -44,8 +44,7 @@ impl RpcHandlers {
         self.require_current_root(caller).await?;
         let version = || self.api.published.state.load().cluster_version();
         if version() < ClusterVersion::LATEST {
-            let state = self.api.sound_state()?;
-            self.require_upgraded_members(&state, Version::LATEST_CLUSTER_VERSION)?;
+            self.require_upgraded_members()?;
             self.api.propose(Command::RaiseClusterVersionV0_10).await?;
             tracing::info!(cluster_version = %version(), "raised the cluster version");
         }
@@ -53,6 +52,36 @@ impl RpcHandlers {
             header: self.header_now(),
             version: version().to_string(),
         })
+    }
+
+    /// Fails with the names of the members and replicas that the latest cluster version might stop.
+    fn require_upgraded_members(&self) -> Result<(), RpcError> {
+        let (published, required) = (&self.api.published, Version::LATEST_CLUSTER_VERSION);
+        let state = self.api.sound_state()?;
+        let others = state.members().iter().filter(|it| it.id != published.identity.member_id);
+        let outdated = others.filter_map(|member| {
+            let id = || format!("{:x}", member.id);
+            let name = if member.name.is_empty() { id() } else { member.name.clone() };
+            match published.peer_version(member.id) {
+                Some(version) if version >= required => None,
+                Some(version) => Some(format!("{name} runs {version}")),
+                None => Some(format!("{name} has not connected to this member")),
+            }
+        });
+        let outdated: Vec<String> = outdated.collect();
+        if outdated.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "this requires callboard {required} or later on every member and replica, but {}; {}",
+            outdated.join(", "),
+            if published.is_replica() {
+                "send the request to a voter"
+            } else {
+                "upgrade and start them, or remove them"
+            }
+        );
+        Err(RpcError::with_text(Code::FailedPrecondition, message))
     }
 
     /// Requires the `root` role, also by the latest users and roles.

@@ -4,6 +4,8 @@
 
 use std::borrow::Cow;
 
+use callboard_common::error_messages;
+
 use crate::{
     actors::mailbox::MailboxError,
     published::CatalogError,
@@ -22,8 +24,6 @@ use crate::{
         v3::V3Error,
     },
 };
-
-const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 
 /// gRPC's status codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ macro_rules! errors {
             pub fn message(&self) -> &str {
                 match self {
                     $(RpcError::$name => $text,)*
-                    RpcError::Denied(_) => PERMISSION_DENIED,
+                    RpcError::Denied(_) => error_messages::PERMISSION_DENIED,
                     RpcError::Other(_, message) => message,
                     RpcError::Recoded(_, error) => error.message(),
                 }
@@ -104,7 +104,7 @@ macro_rules! errors {
 errors! {
     /// The RPC does not exist.
     Unimplemented = Unimplemented "unknown method";
-    EmptyKey = InvalidArgument "etcdserver: key is not provided";
+    EmptyKey = InvalidArgument error_messages::EMPTY_KEY;
     /// A key does not exist, or an operation is missing.
     KeyNotFound = InvalidArgument "etcdserver: key not found";
     /// `ignore_value` is set, but there is a value.
@@ -112,48 +112,48 @@ errors! {
     /// `ignore_lease` is set, but there is a lease.
     LeaseProvided = InvalidArgument "etcdserver: lease is provided";
     /// The transaction exceeds `--max-txn-ops`.
-    TooManyOps = InvalidArgument "etcdserver: too many operations in txn request";
+    TooManyOps = InvalidArgument error_messages::TOO_MANY_OPERATIONS;
     /// A transaction changes a key twice.
     DuplicateKey = InvalidArgument "etcdserver: duplicate key given in txn request";
     /// The sort order or target is unknown.
     InvalidSortOption = InvalidArgument "etcdserver: invalid sort option";
     /// The request exceeds `--max-request-bytes`.
-    RequestTooLarge = InvalidArgument "etcdserver: request is too large";
-    Compacted = OutOfRange "etcdserver: mvcc: required revision has been compacted";
+    RequestTooLarge = InvalidArgument error_messages::REQUEST_TOO_LARGE;
+    Compacted = OutOfRange error_messages::COMPACTED;
     /// The revision does not exist yet.
-    FutureRevision = OutOfRange "etcdserver: mvcc: required revision is a future revision";
+    FutureRevision = OutOfRange error_messages::FUTURE_REVISION;
     /// The quota is exceeded.
-    NoSpace = ResourceExhausted "etcdserver: mvcc: database space exceeded";
+    NoSpace = ResourceExhausted error_messages::NO_SPACE;
     /// The lease does not exist.
-    LeaseNotFound = NotFound "etcdserver: requested lease not found";
+    LeaseNotFound = NotFound error_messages::LEASE_NOT_FOUND;
     /// A lease with this ID already exists.
     LeaseExists = FailedPrecondition "etcdserver: lease already exists";
     /// The TTL exceeds the maximum.
     LeaseTtlTooLarge = OutOfRange "etcdserver: too large lease TTL";
     /// The deadline in `grpc-timeout` has passed.
-    DeadlineExceeded = DeadlineExceeded "context deadline exceeded";
+    DeadlineExceeded = DeadlineExceeded error_messages::DEADLINE_EXCEEDED;
     /// This member's data has diverged from the other members'.
-    Corrupt = DataLoss "etcdserver: corrupt cluster";
+    Corrupt = DataLoss error_messages::CORRUPT;
     /// The cluster has no leader.
-    NoLeader = Unavailable "etcdserver: no leader";
+    NoLeader = Unavailable error_messages::NO_LEADER;
     /// This member is not the leader.
     NotLeader = FailedPrecondition "etcdserver: not leader";
     /// The leader changed during the request.
     LeaderChanged = Unavailable "etcdserver: leader changed";
     /// The member is shutting down. As in etcd, a write may or may not have been applied.
-    Stopped = Unavailable "etcdserver: server stopped";
+    Stopped = Unavailable error_messages::STOPPED;
     /// The member's disk is full or has stalled.
-    Unwritable = Unavailable "this member cannot write to its disk; use another member";
+    Unwritable = Unavailable error_messages::UNWRITABLE;
     /// The request timed out. It may or may not have been applied.
-    Timeout = Unavailable "etcdserver: request timed out";
+    Timeout = Unavailable error_messages::TIMEOUT;
     /// Like `Timeout`, during an election.
     TimeoutLeaderLost = Unavailable "etcdserver: request timed out, possibly due to previous leader failure";
     /// Like `Timeout`, while this member cannot reach the leader.
     TimeoutConnectionLost = Unavailable "etcdserver: request timed out, possibly due to connection lost";
     /// Too few members are connected for this membership change.
-    Unhealthy = Unavailable "etcdserver: unhealthy cluster";
+    Unhealthy = Unavailable error_messages::UNHEALTHY;
     /// A learner does not serve this RPC.
-    NotSupportedForLearner = FailedPrecondition "etcdserver: rpc not supported for learner";
+    NotSupportedForLearner = FailedPrecondition error_messages::NOT_SUPPORTED_FOR_LEARNER;
     MemberExists = FailedPrecondition "etcdserver: member ID already exist";
     /// Another member has one of the peer URLs.
     PeerUrlExists = FailedPrecondition "etcdserver: Peer URLs already exists";
@@ -163,13 +163,13 @@ errors! {
     MemberBadUrls = InvalidArgument "etcdserver: given member URLs are invalid";
     /// The member does not exist, or was removed.
     MemberNotFound = NotFound "etcdserver: member not found";
-    MemberNotLearner = FailedPrecondition "etcdserver: can only promote a learner member";
+    MemberNotLearner = FailedPrecondition error_messages::MEMBER_NOT_LEARNER;
     /// The learner is too far behind the leader to be promoted.
-    LearnerNotReady = FailedPrecondition "etcdserver: can only promote a learner member which is in sync with leader";
+    LearnerNotReady = FailedPrecondition error_messages::LEARNER_NOT_READY;
     /// The member to promote is a replica. etcd has no such error.
     ReplicaNotPromoted = FailedPrecondition "callboard: a replica is never promoted; remove it, and add it as a learner";
     /// The cluster would exceed `--max-learners`.
-    TooManyLearners = FailedPrecondition "etcdserver: too many learner members in cluster";
+    TooManyLearners = FailedPrecondition error_messages::TOO_MANY_LEARNERS;
     /// The action or the alarm is unknown.
     UnknownAlarm = InvalidArgument "etcdserver: unknown alarm request";
     /// The action is unknown.
@@ -185,22 +185,22 @@ errors! {
     /// The leadership transfer target is not a voter.
     BadLeaderTransferee = FailedPrecondition "etcdserver: bad leader transferee";
     /// The token is unknown or has expired.
-    InvalidAuthToken = Unauthenticated "etcdserver: invalid auth token";
+    InvalidAuthToken = Unauthenticated error_messages::INVALID_AUTH_TOKEN;
     /// The user lacks permission for the request.
-    PermissionDenied = PermissionDenied PERMISSION_DENIED;
+    PermissionDenied = PermissionDenied error_messages::PERMISSION_DENIED;
     /// The password is longer than bcrypt can process.
     PasswordTooLong = InvalidArgument "etcdserver: password length exceeds 72 bytes";
-    AuthNotEnabled = FailedPrecondition "etcdserver: authentication is not enabled";
+    AuthNotEnabled = FailedPrecondition error_messages::AUTH_NOT_ENABLED;
     /// A mailbox is full or a request limit has been reached.
-    TooManyRequests = ResourceExhausted "etcdserver: too many requests";
+    TooManyRequests = ResourceExhausted error_messages::TOO_MANY_REQUESTS;
     /// etcd's client never reopens a watch stream that has ended with `ResourceExhausted`.
-    TooManyStreams = Unavailable "etcdserver: too many requests";
+    TooManyStreams = Unavailable error_messages::TOO_MANY_REQUESTS;
     /// The response would take more memory than reading the whole store twice.
     TxnReadsTooMuch = InvalidArgument "the ranges of this transaction cover too many keys; read them separately";
     /// The request requires a token but has none.
-    UserEmpty = InvalidArgument "etcdserver: user name is empty";
+    UserEmpty = InvalidArgument error_messages::USER_EMPTY;
     /// Users or roles have changed since the caller was authenticated.
-    AuthOldRevision = InvalidArgument "etcdserver: revision of auth store is old";
+    AuthOldRevision = InvalidArgument error_messages::AUTH_OLD_REVISION;
     /// The user name or the password is wrong.
     AuthFailed = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
     NoPasswordUser = Unknown "auth: authentication failed, password was given for no password user";

@@ -20,18 +20,22 @@ use crate::{
 
 /// The name of etcd's table, which is the first input to the hash.
 const TABLE: &[u8] = b"key";
+/// Rows are collected up to this size, because the checksum is several times faster on long inputs.
+const HASHED_BYTES_MIN: usize = 32 << 10;
 
 /// Returns the hash of all rows up to a revision, and that revision. 0 means the current one.
 pub fn hash_kv(state: &State, revision: i64) -> Result<(u32, i64), V3Error> {
     let mut crc = crc32c::crc32c(TABLE);
     let mut bytes = Vec::new();
     let at = v3::revisions(state, revision, |row| {
-        bytes.clear();
         etcd_db::push_key(&mut bytes, &row);
         etcd_db::push_value(&mut bytes, &row);
-        crc = crc32c::crc32c_append(crc, &bytes);
+        if bytes.len() >= HASHED_BYTES_MIN {
+            crc = crc32c::crc32c_append(crc, &bytes);
+            bytes.clear();
+        }
     })?;
-    Ok((crc, at))
+    Ok((crc32c::crc32c_append(crc, &bytes), at))
 }
 
 impl RpcHandlers {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_common::activity::encode_key;
+use callboard_common::{activity::encode_key, error_messages::PARTLY_KNOWN};
 use prost::Message as _;
 
 use super::{
@@ -214,7 +214,7 @@ fn explain(cause: UnknownState, keys: &Selection, revision: Revision) -> RpcErro
         UnknownState::Expiring => "keys with a lease or TTL have no versions".to_owned(),
     };
     let name = encode_key(&keys.key);
-    let message = format!("{name} is not completely known at revision {revision}: {reason}");
+    let message = format!("{name}{PARTLY_KNOWN}{revision}: {reason}");
     RpcError::with_text(Code::OutOfRange, message)
 }
 

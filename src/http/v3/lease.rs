@@ -24,7 +24,7 @@ use crate::{
         auth::{Credential, VerifiedUser},
         caller::RequestContext,
         jobs::JOBS,
-        reads::WithPermit,
+        reads::{INLINE_WORK_MAX, WithPermit},
     },
     storage::mvcc::State,
     types::LeaseId,
@@ -35,6 +35,8 @@ use crate::{
 const BATCH_MAX: usize = 256;
 /// Maximum number of batches of one stream that wait for the leader's response.
 const BATCHES_IN_FLIGHT_MAX: usize = 16;
+/// Maximum number of a lease's keys that are listed inline. Unlike a range, that reads no records.
+const INLINE_KEYS_MAX: usize = 4 * INLINE_WORK_MAX;
 
 impl RpcHandlers {
     /// Grants a lease. If the request has no ID, an unused one is chosen.
@@ -76,12 +78,19 @@ impl RpcHandlers {
             header: self.header_now(),
             ..LeaseTimeToLiveResponse::default()
         };
-        let states = self.api.lease_states(vec![LeaseRequest::TimeToLive(id)]).await?;
-        let [LeaseState::Active { granted, left }] = states[..] else { return Ok(response.into()) };
+        let states = self.api.lease_states(vec![LeaseRequest::TimeToLive(id)]);
+        let is_current = async { if request.keys { self.api.read_index().await } else { Ok(()) } };
+        let (states, is_current) = tokio::join!(states, is_current);
+        let [LeaseState::Active { granted, left }] = states?[..] else {
+            return Ok(response.into());
+        };
         let mut permit = None;
         if request.keys {
-            self.api.read_index().await?;
-            let cost = |state: &State, (): &(), (): &()| state.keys_of_lease(id).count();
+            is_current?;
+            let cost = |state: &State, (): &(), (): &()| match state.key_count_of_lease(id) {
+                ..=INLINE_KEYS_MAX => 0,
+                keys => keys,
+            };
             let read = move |state: &Arc<State>, (): &(), (): &()| {
                 Ok((state.revision, state.lease(id).map(|lease| state.keys_deleted_with(lease))))
             };

@@ -23,7 +23,7 @@ use crate::{
         mvcc::{State, kept::KeptVersions},
         v3::{V3Applied, V3Error, V3Outcome, last_replacement},
     },
-    types::Version,
+    types::Revision,
 };
 
 /// The versions that the keys of a new prefix keep, unless the request names a number.
@@ -37,9 +37,6 @@ impl RpcHandlers {
         _request: ListTrackedRequest,
     ) -> Result<ListTrackedResponse, RpcError> {
         self.require_current_root(caller).await?;
-        let can_discard_from_largest = self
-            .require_upgraded_members(&*self.api.sound_state()?, Version::DISCARD_FROM_LARGEST)
-            .is_ok();
         let settings = &self.api.settings;
         let paths = EtcdPaths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let list = move |state: &State| {
@@ -53,7 +50,7 @@ impl RpcHandlers {
                 bytes_max: kept.bytes_max as i64,
                 enabled: state.kept().is_some(),
                 discards_from_largest: kept.discards_from_largest,
-                can_discard_from_largest,
+                can_discard_from_largest: true,
                 set_aside_directories: set_aside,
                 purged_keys: purges.map(|purge| Bytes::copy_from_slice(&purge.key)).collect(),
             };
@@ -73,34 +70,46 @@ impl RpcHandlers {
         let caller = self.api.authorize(caller, &V3Op::Compact { revision: 0 })?;
         self.api.check_size(request.key.len())?;
         let purged_key = (request.action() == Action::Purge).then(|| request.key.clone());
-        let command = self.tracking_command(caller, request)?;
+        let selects_rule = matches!(request.action(), Action::Start | Action::Limit);
+        let command = self.tracking_command(caller.clone(), request)?;
+        // The rule comes first, so that no failure can leave a new prefix without it.
+        if selects_rule
+            && !self.api.sound_state()?.kept().is_some_and(|kept| kept.discards_from_largest)
+        {
+            self.propose_tracking(Command::DiscardFromLargest { caller }).await?;
+        }
         let versions_max = match command {
             Command::Track { change: TrackingChange::Start { versions, .. }, .. } => {
                 versions as i64
             }
             _ => 0,
         };
+        let (revision, discarded) = self.propose_tracking(command).await?;
+        let mut later_revisions = 0;
+        if let Some(key) = purged_key {
+            let find = move |state: &State| last_replacement(state, &key, revision);
+            later_revisions = revision.0 - self.run_in_background(find).await?.0;
+        }
+        Ok(TrackResponse {
+            later_revisions: later_revisions as i64,
+            header: self.header(revision),
+            discarded,
+            versions_max,
+        })
+    }
+
+    /// Proposes a command. Returns the store's revision, and the number of discarded versions.
+    async fn propose_tracking(&self, command: Command) -> Result<(Revision, i64), RpcError> {
         match self.api.propose(command).await? {
             Applied::V3(V3Applied { revision, result: Ok(V3Outcome::Discarded(count)) }) => {
-                let mut later_revisions = 0;
-                if let Some(key) = purged_key {
-                    let find = move |state: &State| last_replacement(state, &key, revision);
-                    later_revisions = revision.0 - self.run_in_background(find).await?.0;
-                }
-                Ok(TrackResponse {
-                    later_revisions: later_revisions as i64,
-                    header: self.header(revision),
-                    discarded: count as i64,
-                    versions_max,
-                })
+                Ok((revision, count as i64))
             }
             Applied::V3(V3Applied { result: Err(error), .. }) => Err(error.into()),
-            other => unreachable!("Track was applied as {other:?}"),
+            other => unreachable!("a tracking change was applied as {other:?}"),
         }
     }
 
-    /// Validates a request. Even a command that fails would keep earlier releases from reading the
-    /// log.
+    /// Validates a request, so that an invalid one changes nothing.
     fn tracking_command(
         &self,
         caller: Option<AuthInfo>,
@@ -120,50 +129,10 @@ impl RpcHandlers {
             Action::Stop => TrackingChange::Stop { prefix: key },
             Action::Purge => TrackingChange::Purge { key },
             Action::Limit => TrackingChange::Limit { bytes: bytes_max.max(0) as u64 },
-            Action::DiscardFromLargest => {
-                self.require_upgraded_members(&state, Version::DISCARD_FROM_LARGEST)?;
-                return Ok(Command::DiscardFromLargest { caller });
-            }
+            Action::DiscardFromLargest => return Ok(Command::DiscardFromLargest { caller }),
         };
         state.check_tracking(&change).map_err(V3Error::Tracking)?;
-        if state.kept().is_none() {
-            self.require_upgraded_members(&state, Version::TRACKING)?;
-        }
         Ok(Command::Track { caller, change })
-    }
-
-    /// Names the members and replicas that a command of the `required` release might stop.
-    pub(super) fn require_upgraded_members(
-        &self,
-        state: &State,
-        required: Version,
-    ) -> Result<(), RpcError> {
-        let published = &self.api.published;
-        let others = state.members().iter().filter(|it| it.id != published.identity.member_id);
-        let outdated = others.filter_map(|member| {
-            let id = || format!("{:x}", member.id);
-            let name = if member.name.is_empty() { id() } else { member.name.clone() };
-            match published.peer_version(member.id) {
-                Some(version) if version >= required => None,
-                Some(version) => Some(format!("{name} runs {version}")),
-                None => Some(format!("{name} has not connected to this member")),
-            }
-        });
-        let outdated: Vec<String> = outdated.collect();
-        if outdated.is_empty() {
-            return Ok(());
-        }
-        let message = format!(
-            "{} requires callboard {required} or later on every member and replica, but {}; {}",
-            if required == Version::TRACKING { "tracking" } else { "this" },
-            outdated.join(", "),
-            if published.is_replica() {
-                "send the request to a voter"
-            } else {
-                "upgrade and start them, or remove them"
-            }
-        );
-        Err(RpcError::with_text(Code::FailedPrecondition, message))
     }
 }
 

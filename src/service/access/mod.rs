@@ -415,10 +415,9 @@ impl ApiContext {
         user: Option<&VerifiedUser>,
         keys: &[Bytes],
     ) -> Result<(), AccessError> {
-        keys.iter().try_for_each(|key| {
-            self.recheck(user, |_, held| {
-                held.may_read_key(key).then_some(()).ok_or(MissingPermission::ReadKeysOfLease)
-            })
+        self.recheck(user, |_, held| {
+            let may_read = keys.iter().all(|key| held.may_read_key(key));
+            may_read.then_some(()).ok_or(MissingPermission::ReadKeysOfLease)
         })
     }
 

@@ -243,7 +243,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         let is_memory_full = memory.check(&api, rejected.unwrap_or(0));
         if !is_raised {
             has_advised_disarm = false;
-            // Other members see neither this process's memory nor, before 0.5.0, its capacity.
+            // Other members do not see how much memory this process uses.
             if memory.overfull_polls >= OVERFULL_POLLS_MAX && api.published.raft.leader().is_some()
             {
                 memory.overfull_polls = 0;

@@ -79,18 +79,15 @@ pub struct MemberWatchers {
     /// Whether watchers have been forgotten for lack of memory.
     pub is_incomplete: bool,
     /// The time for which watchers from before the member's restart may still be missing.
-    #[serde(default)]
     pub restart_seconds_left: u64,
     /// The long polls, by fingerprint.
-    #[serde(default)]
     pub polls: BTreeMap<u64, Polls>,
     /// The process of each open watch that names one.
-    #[serde(default)]
     pub processes: Vec<u64>,
-    /// The requests of named watchers. `None` from a member before 0.8.0.
-    pub named: Option<Vec<NamedRequest>>,
-    /// Whether it knows the processes of named watchers, and their exits. It does since 0.9.0.
-    #[serde(default)]
+    /// The requests of named watchers.
+    pub named: Vec<NamedRequest>,
+    /// Always true in a report. A member of 0.9.0 takes a peer without it for an older one.
+    #[serde(skip_deserializing)]
     pub has_named_processes: bool,
 }
 
@@ -172,7 +169,7 @@ pub fn report(
     let mut report = MemberWatchers {
         is_incomplete: table.is_incomplete(now),
         restart_seconds_left: table.restart_remainder(now).as_secs_f64().ceil() as u64,
-        named: Some(named_requests(&named, &mut changes, now)?),
+        named: named_requests(&named, &mut changes, now)?,
         has_named_processes: true,
         ..MemberWatchers::default()
     };

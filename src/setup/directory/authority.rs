@@ -73,7 +73,7 @@ impl Owner {
 #[serde(default, rename_all = "kebab-case")]
 struct Records {
     /// Until this Unix time, certificates can be valid that are not on record. They are from
-    /// release 0.6.0, or from a lost directory.
+    /// before the directory's conversion, or from a lost directory.
     unrecorded_until: Option<i64>,
     replacement: Option<ReplacementStep>,
     /// The certificates, by serial number.
@@ -137,9 +137,8 @@ pub struct Authority {
     next: Option<Signer>,
     records: Records,
     revocations: Revocations,
-    /// The signed revocation lists. A directory of release 0.6.0 has none until it needs them,
-    /// because that release cannot install them.
-    pub crl: Option<String>,
+    /// The signed revocation lists.
+    pub crl: String,
 }
 
 impl Authority {
@@ -147,7 +146,7 @@ impl Authority {
         let (current, records, revocations) =
             (Signer::create()?, Records::default(), Revocations::new());
         let mut authority =
-            Authority { port, current, next: None, records, revocations, crl: None };
+            Authority { port, current, next: None, records, revocations, crl: String::new() };
         authority.sign_crl()?;
         Ok(authority)
     }
@@ -167,6 +166,7 @@ impl Authority {
         let next =
             has_next.then(|| Signer::read(files, &format!("{dir}/next"), true)).transpose()?;
         let current = Signer::read(files, &dir, !has_next)?;
+        let crl = crl.unwrap_or_default();
         let mut authority = Authority { port, current, next, records, revocations, crl };
 
         // `callboard cert` leaves what it issues next to the CA.
@@ -195,9 +195,7 @@ impl Authority {
         }
         let records = toml::to_string(&self.records).expect("the records are plain data");
         files.write(&format!("{dir}/issued.toml"), &records, PUBLIC);
-        if let Some(crl) = &self.crl {
-            files.write(&format!("{dir}/revoked.crl"), crl, PUBLIC);
-        }
+        files.write(&format!("{dir}/revoked.crl"), &self.crl, PUBLIC);
     }
 
     fn signers(&self) -> impl Iterator<Item = &Signer> {
@@ -417,7 +415,7 @@ impl Authority {
         }
         self.revocations.extend(new);
         if self.revocations.len() == listed.len() {
-            self.crl = Some(text.to_owned()); // the hosts then need no new file
+            text.clone_into(&mut self.crl); // the hosts then need no new file
         } else {
             self.sign_crl()?;
         }
@@ -431,7 +429,7 @@ impl Authority {
         // All CAs have the same name, so the list of a successor also applies to the certificates
         // of a lost CA.
         let signers = self.signers().filter(|it| it.has_key());
-        self.crl = Some(signers.map(sign).collect::<Result<_, _>>().map_err(not_signed)?);
+        self.crl = signers.map(sign).collect::<Result<_, _>>().map_err(not_signed)?;
         Ok(())
     }
 
@@ -466,9 +464,9 @@ impl Authority {
             Some(Trust) if self.port == Port::Client => Some(Users),
             Some(Trust | Users) => Some(Members),
             Some(Members) => {
-                // Members before 0.9.0 close open connections only for a revocation.
                 self.current = self.next.take().expect("it exists until the retirement");
                 let new = self.certificate().serial.clone();
+                // `setup revoke` then does not count these among the certificates that still work.
                 self.revoke_if(|issued| issued.ca != new);
                 for issued in self.records.certificates.values().filter(|it| it.ca != new) {
                     self.revocations.entry(issued.ca.clone()).or_insert_with(unix_seconds);

@@ -261,8 +261,11 @@ impl ClusterDir {
     pub fn unrecorded_warning(&self, port: Port) -> Option<String> {
         let until =
             self.authority(port).unrecorded_until().filter(|until| *until > unix_seconds())?;
-        let source =
-            if self.authority(port).has_key() { "release 0.6.0" } else { "the lost directory" };
+        let source = if self.authority(port).has_key() {
+            "this directory, before it kept records,"
+        } else {
+            "the lost directory"
+        };
         Some(format!(
             "Warning: if {source} has issued an earlier certificate for this name, that can \
              be valid until {}. Only `callboard setup replace-ca {}` withdraws it.",

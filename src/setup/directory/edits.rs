@@ -1,5 +1,5 @@
 //! Moves what the user has changed in the members' directories into the description, so that it
-//! stays the only source. A directory of release 0.6.0 gets its description in the same way.
+//! stays the only source.
 
 use std::collections::BTreeMap;
 
@@ -8,38 +8,22 @@ use toml::Value;
 
 use super::{
     ClusterDir,
-    authority::{DAY_SECONDS, Owner},
+    authority::Owner,
     description::can_describe,
     members::{PEER_URLS, address_options, standard_options, urls},
     state::Phase,
 };
-use crate::{
-    clock::unix_seconds,
-    setup::{
-        console::listed,
-        member_files::{CLUSTER_ID, CONFIG, FOUNDED, Port, is_generated},
-        names::{MemberAddress, normalized_host, parse_name},
-        options::{self, Options, relative_files},
-    },
+use crate::setup::{
+    console::listed,
+    member_files::{CLUSTER_ID, CONFIG, FOUNDED, Port, is_generated},
+    names::{MemberAddress, normalized_host, parse_name},
+    options::{self, Options, relative_files},
 };
 
 /// The edited options by name, each with the members that have a new value for it.
 type EditedOptions = BTreeMap<String, Vec<(String, Value)>>;
 
 impl ClusterDir {
-    /// Starts the records of a directory from release 0.6.0.
-    pub(super) fn begin_records(&mut self) -> Result<(), CommandError> {
-        self.notes.push(format!("{} now describes the cluster.", self.description_path()));
-        if self.users()?.len() > 1 {
-            self.state.phase = Phase::Founded;
-        }
-        // That release's certificates last a year. It has overwritten those that it renewed.
-        for authority in &mut self.authorities {
-            authority.set_unrecorded_until(unix_seconds() + 365 * DAY_SECONDS);
-        }
-        Ok(())
-    }
-
     pub(super) fn adopt_edits(&mut self) -> Result<(), CommandError> {
         let (mut edited, mut imported) = (EditedOptions::new(), Vec::new());
         for name in self.files.list("")?.into_iter().filter(|name| parse_name(name).is_ok()) {

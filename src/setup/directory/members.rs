@@ -6,7 +6,8 @@ use std::{
     sync::LazyLock,
 };
 
-use callboard_client::{error::CommandError, input::quoting::shell_quoted, settings::Environment};
+use callboard_client::{error::CommandError, settings::Environment};
+use callboard_common::quoting::shell_quoted;
 use toml::Value;
 
 use super::{
@@ -79,7 +80,7 @@ impl ClusterDir {
     /// Returns a member's options, except those for a single startup.
     pub(super) fn described_options(&self, member: &MemberAddress) -> Options {
         let mut options = standard_options(member);
-        for port in Port::ALL.into_iter().filter(|port| self.authority(*port).crl.is_some()) {
+        for port in Port::ALL {
             options.insert(format!("{}-crl-file", port.name()), port.files().crl.into());
         }
         options.extend(self.description.options(None));
@@ -185,9 +186,8 @@ impl ClusterDir {
         let owner = Owner::Member(member.name.clone());
         for port in Port::ALL {
             self.refresh_certificate(&owner, port, &self.certificate_hosts(member, port), renewal)?;
-            if let Some(crl) = self.authority(port).crl.clone() {
-                self.files.write(&path(port.files().crl), &crl, PUBLIC);
-            }
+            let crl = self.authority(port).crl.clone();
+            self.files.write(&path(port.files().crl), &crl, PUBLIC);
         }
         for (_, name) in
             relative_files(&options).filter(|(_, it)| is_plain_name(it) && !is_generated(it))
@@ -299,20 +299,15 @@ impl ClusterDir {
     pub fn record_version(&mut self, members: &[MemberAddress]) -> Result<(), CommandError> {
         // A user's new certificate counts too, because only this copy can revoke it.
         let mut contents: String = self.authority(Port::Client).serials().collect();
-        let mut verbatim = contents.clone();
         for member in members {
             let MemberFiles { config, others, .. } = self.member_files(&member.name)?;
             // Two copies with the same options have the same checksum, whatever their order.
             let options = OptionsFile::parse(Path::new(CONFIG), &config)?.options;
-            verbatim.extend(others.values().chain([&config]).map(String::as_str));
             contents.extend(others.into_values());
             contents.extend(options.iter().map(|(name, value)| format!("{name} = {value}\n")));
         }
         let (sum, versions) = (&checksum(&contents)[..8], &mut self.state.versions);
-        // Release 0.7.0 takes the checksum of the configuration's text.
-        let is_current =
-            |last: &String| last.ends_with(sum) || last.ends_with(&checksum(&verbatim)[..8]);
-        if !versions.last().is_some_and(is_current) {
+        if !versions.last().is_some_and(|last| last.ends_with(sum)) {
             versions.push(format!("{}-{sum}", versions.len() + 1));
         }
         for member in members {

@@ -11,6 +11,7 @@
 mod authority;
 mod certificates;
 mod contexts;
+mod conversion;
 mod description;
 mod edits;
 mod members;
@@ -22,7 +23,6 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     path::Path,
-    process::Command,
 };
 
 use callboard_client::error::CommandError;
@@ -54,7 +54,7 @@ pub(super) struct ClusterDir {
     problems: BTreeMap<String, String>,
     authorities: [Authority; 2],
     /// The description as it was read. The user may edit the file while a command runs.
-    saved_description: Option<String>,
+    saved_description: String,
     /// The members' client URLs before the cluster was asked for them. `None` until then.
     earlier_endpoints: Option<Vec<String>>,
     _lock: File,
@@ -71,72 +71,54 @@ impl ClusterDir {
                 .with_hint("`setup apply` and `setup member` change an existing cluster"));
         }
         let [client, peer] = Port::ALL.map(Authority::create);
-        let mut dir = ClusterDir::load(StagedDir::new(path), [client?, peer?], lock)?;
+        let mut files = StagedDir::new(path);
+        write_empty_records(&mut files);
+        let mut dir = ClusterDir::load(files, [client?, peer?], lock)?;
         dir.state.phase = Phase::New;
         Ok(dir)
     }
 
     /// Opens a directory of any release, and adds to its description what was changed elsewhere in it.
     fn open(path: &Path) -> Result<ClusterDir, CommandError> {
-        let files = StagedDir::new(path);
+        let mut files = StagedDir::new(path);
         let hint = "--dir must name the directory that `setup cluster` has written";
         files.require("client-ca/ca.crt").map_err(|error| error.with_hint(hint))?;
         let lock = files::lock(path)?;
+        let has_records = files.has(state::FILE);
+        if !has_records {
+            write_empty_records(&mut files);
+        }
+        conversion::convert_files(&mut files)?;
         let [client, peer] = Port::ALL.map(|port| Authority::read(&files, port));
         let mut dir = ClusterDir::load(files, [client?, peer?], lock)?;
-        if !dir.files.has(state::FILE) {
+        if !has_records {
             dir.begin_records()?;
-            dir.warn_of_tracked_keys();
         }
+        dir.convert_records()?;
         dir.adopt_edits()?;
         dir.record_certificates()?;
         Ok(dir)
     }
 
     fn load(
-        mut files: StagedDir,
+        files: StagedDir,
         authorities: [Authority; 2],
         lock: File,
     ) -> Result<ClusterDir, CommandError> {
-        let (state, text) = if let Some(text) = files.read(state::FILE)? {
-            (
-                State::parse(&files.shown(state::FILE), &text)?,
-                Some(files.require(description::FILE)?),
-            )
-        } else {
-            if !files.has(".gitignore") {
-                files.write(".gitignore", GITIGNORE, PUBLIC);
-            }
-            (State::default(), files.read(description::FILE)?)
-        };
+        let state = State::parse(&files.shown(state::FILE), &files.require(state::FILE)?)?;
         let path = files.path.join(description::FILE);
-        let description =
-            Description::parse(&path, text.as_deref().unwrap_or(description::TEMPLATE))?;
-        let saved_description = text.map(|_| description.text());
-        let (notes, problems) = (Vec::new(), BTreeMap::new());
+        let description = Description::parse(&path, &files.require(description::FILE)?)?;
         Ok(ClusterDir {
             files,
+            saved_description: description.text(),
             description,
             state,
-            notes,
-            problems,
+            notes: Vec::new(),
+            problems: BTreeMap::new(),
             authorities,
-            saved_description,
             earlier_endpoints: None,
             _lock: lock,
         })
-    }
-
-    fn warn_of_tracked_keys(&mut self) {
-        let git =
-            Command::new("git").args(["ls-files", "*.key"]).current_dir(&self.files.path).output();
-        if git.is_ok_and(|git| !git.stdout.is_empty()) {
-            self.notes.push(
-                "Warning: git tracks private keys in this directory. If others can read the \
-                 repository, remove the keys from it, revoke the users and replace both CAs."
-                    .to_owned(),
-            );
-        }
     }
 
     /// Returns the path of `cluster.toml` for a message.
@@ -185,9 +167,9 @@ impl ClusterDir {
             authority.write(&mut self.files);
         }
         let text = self.description.text();
-        if self.saved_description.as_ref() != Some(&text) {
+        if self.saved_description != text {
             self.files.write(description::FILE, &text, PUBLIC);
-            self.saved_description = Some(text);
+            self.saved_description = text;
         }
         self.files.write(state::FILE, &self.state.text(), PRIVATE);
         self.files.commit()?;
@@ -196,5 +178,15 @@ impl ClusterDir {
         }
         console.print_all(self.notes.drain(..));
         Ok(())
+    }
+}
+
+/// Writes an empty state and, unless the directory has them, an empty description and `.gitignore`.
+fn write_empty_records(files: &mut StagedDir) {
+    files.write(state::FILE, &State::default().text(), PRIVATE);
+    for (name, text) in [(description::FILE, description::TEMPLATE), (".gitignore", GITIGNORE)] {
+        if !files.has(name) {
+            files.write(name, text, PUBLIC);
+        }
     }
 }

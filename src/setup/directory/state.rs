@@ -16,7 +16,7 @@ const FORMAT: u32 = 1;
 pub enum Phase {
     /// It has not been seen running.
     New,
-    /// The directory is from release 0.6.0, which kept no record.
+    /// The directory has had no records, so the cluster may or may not have run.
     #[default]
     Unknown,
     /// It has run, but a founder may have yet to start.
@@ -39,10 +39,6 @@ pub struct State {
     pub versions: Vec<String>,
     /// The members whose hosts may lack the latest revocations.
     pub awaiting_revocations: BTreeSet<String>,
-    /// How release 0.7.0 records the members that have stopped serving this machine after an
-    /// update.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    locked_out_of: BTreeSet<String>,
     /// The users that have files, but may not have been created in the cluster.
     pub unfinished_users: BTreeSet<String>,
     /// The replicas that the cluster no longer lists.
@@ -132,9 +128,7 @@ impl State {
         let hint = "restore the file from a backup, or use the release that has written it";
         let invalid =
             |reason: &str| CommandError::input(format!("{path}: {reason}")).with_hint(hint);
-        let mut state: State = toml::from_str(text).map_err(|error| invalid(error.message()))?;
-        let locked_out = std::mem::take(&mut state.locked_out_of).into_iter();
-        state.attempts.extend(locked_out.map(|name| (name, Attempt::default())));
+        let state: State = toml::from_str(text).map_err(|error| invalid(error.message()))?;
         if state.format == FORMAT { Ok(state) } else { Err(invalid("unknown format")) }
     }
 
@@ -153,8 +147,9 @@ mod tests {
     fn the_released_format_is_kept() {
         let text = include_str!("../../../tests/golden/formats/setup-v1/state.toml");
         let parsed: State = toml::from_str(text).unwrap();
-        assert_eq!(toml::to_string(&parsed).unwrap(), text);
-        assert_eq!(State::parse(FILE, text).unwrap().attempts["n1"], Attempt::default());
+        // The conversion of a directory removes this field.
+        let current = text.replace("locked-out-of = [\"n1\"]\n", "");
+        assert_eq!(toml::to_string(&parsed).unwrap(), current);
 
         for text in [
             include_str!("../../../tests/golden/formats/setup-v1/state-attempts.toml"),

@@ -8,7 +8,6 @@ use std::{
 };
 
 use callboard_client::error::CommandError;
-use serde::Serialize;
 
 use super::{
     checks,
@@ -19,8 +18,12 @@ use super::{
 use crate::{
     config::PACKAGED_FILE,
     setup::{
-        console::{Console, explained},
-        protocol::{DataIds, GREETING, Request, ServiceState, StoredData, UNKNOWN_REQUEST},
+        console::Console,
+        member_files::MemberFiles,
+        protocol::{
+            Action, AgentError, DataIds, GREETING, Request, ServiceState, StoredData,
+            encode_response,
+        },
     },
 };
 
@@ -29,27 +32,36 @@ pub fn run_agent(console: &mut Console<'_>) -> Result<(), CommandError> {
     console.print(GREETING);
     // `sudo` leaves a password that it has not needed in the input.
     let line = io::stdin().lines().map_while(Result::ok).last().unwrap_or_default();
-    let request = serde_json::from_str(&line).map_err(|_| CommandError::input(UNKNOWN_REQUEST))?;
+    let request = serde_json::from_str(&line).map_err(|_| {
+        CommandError::input("unknown request; install the workstation's release on this host")
+    })?;
     console.print(match request {
         Request::Plan { files, overwrite } => {
-            response(Installation::prepare(&files, overwrite).map(|it| it.plan))
+            let plan = Installation::prepare(&files, overwrite).map(|it| it.plan);
+            encode_response(&plan.map_err(AgentError::from))
         }
         Request::Install { files, overwrite, changes, action, skips_reload } => {
-            response(Installation::prepare(&files, overwrite).and_then(|installation| {
-                if installation.plan.changes != changes {
-                    return Err(CommandError::failure("the host's files have changed meanwhile"));
-                }
-                installation.run(action, skips_reload)
-            }))
+            encode_response(&install(&files, overwrite, &changes, action, skips_reload))
         }
-        Request::AwaitReady { seconds } => response(await_ready(Duration::from_secs(seconds))),
+        Request::AwaitReady { seconds } => {
+            encode_response(&await_ready(Duration::from_secs(seconds)).map_err(AgentError::from))
+        }
     });
     Ok(())
 }
 
-/// Encodes a response. It begins a line, whatever the login scripts have printed.
-fn response(result: Result<impl Serialize, CommandError>) -> String {
-    format!("\n{}", serde_json::to_string(&result.map_err(explained)).expect("it is plain data"))
+fn install(
+    files: &MemberFiles,
+    overwrite: bool,
+    changes: &[String],
+    action: Action,
+    skips_reload: bool,
+) -> Result<(), AgentError> {
+    let installation = Installation::prepare(files, overwrite)?;
+    if installation.plan.changes != changes {
+        return Err(CommandError::failure("the host's files have changed meanwhile").into());
+    }
+    Ok(installation.run(action, skips_reload)?)
 }
 
 #[allow(clippy::disallowed_methods, reason = "systemctl reports no events")]

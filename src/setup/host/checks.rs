@@ -17,7 +17,7 @@ use crate::{
         files::{self, failed, quoted},
         member_files::{CONFIG, ENVIRONMENT, MemberFiles, Port},
         options::{self, OptionsFile},
-        protocol::{DataIds, HAS_OTHER_DATA, StoredData, TAKE_OVER_HINT},
+        protocol::{DataIds, StoredData},
     },
     startup::network::discovery::assign_member_ids,
     storage::{
@@ -73,8 +73,8 @@ fn check_certificates(config: &Config) -> Result<(), String> {
         (Port::Client, &config.client_tls.serving, &config.advertise_client_urls),
         (Port::Peer, &config.peer_tls.port.serving, &config.initial_advertise_peer_urls),
     ] {
-        let [certificate, crl] =
-            [&tls.cert_file, &tls.crl_file].map(|it| fs::read_to_string(&it.as_ref()?.path).ok());
+        let [certificate, crl] = [&tls.cert_file, &tls.crl_file]
+            .map(|it| callboard_common::text::read(&it.as_ref()?.path).ok());
         let Some(certificate) = certificate.and_then(|it| CertificateSummary::parse(&it)) else {
             continue;
         };
@@ -195,10 +195,13 @@ pub(super) fn check_data(
     };
     let keeping = match other_member {
         Some(_) => "to keep that member, give this one another host in cluster.toml",
-        None if installed_path(CONFIG_COPY).exists() => TAKE_OVER_HINT,
+        None if installed_path(CONFIG_COPY).exists() => {
+            "if the directory of that cluster is lost, `callboard setup take-over` keeps its data \
+             and users"
+        }
         None => "to keep that data, add members to its cluster, as cluster-by-hand.md describes",
     };
-    Err(CommandError::failure(format!("{} {HAS_OTHER_DATA} {owner}", config.data_dir.display()))
+    Err(CommandError::failure(format!("{} has the data of {owner}", config.data_dir.display()))
         .with_hint(keeping)
         .with_hint(format!(
             "otherwise, to move it aside, run as root on the host: {}",

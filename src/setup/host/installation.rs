@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use super::{
     checks,
     installed::{
-        CONFIG_COPY, ConfigChange, INSTALLED_DIR, RECORD, Record, check_revocations,
+        CONFIG_COPY, ConfigChange, INSTALLED_DIR, RECORD, Record, find_missing_revocations,
         installed_path, read_installed,
     },
     paths, probe,
@@ -27,8 +27,10 @@ use crate::{
             CLUSTER_ID, ENVIRONMENT, FOUNDED, MemberFiles, ROOT_HASH, checksum, is_generated,
             is_plain_name, is_tls_file,
         },
-        options::{self, Options, OptionsFile, relative_files},
-        protocol::{Action, Plan, Previous, ServiceState, StoredData, release_reason},
+        options::{self, Options, OptionsFile, relative_files, with_current_names},
+        protocol::{
+            Action, AgentError, ErrorKind, Plan, Previous, ServiceState, StoredData, release_reason,
+        },
     },
     tls::{
         name_revocation::is_for_name,
@@ -39,6 +41,24 @@ use crate::{
 /// The mode of the files that the service may read.
 const FOR_SERVICE: u32 = 0o640;
 const CONFIG_DIR: &str = "/etc/callboard";
+
+/// The check that an installation has failed.
+pub(super) struct FailedCheck {
+    pub kind: ErrorKind,
+    pub error: CommandError,
+}
+
+impl From<CommandError> for FailedCheck {
+    fn from(error: CommandError) -> FailedCheck {
+        FailedCheck { kind: ErrorKind::Other, error }
+    }
+}
+
+impl From<FailedCheck> for AgentError {
+    fn from(failed: FailedCheck) -> AgentError {
+        AgentError::new(failed.kind, failed.error)
+    }
+}
 
 /// An installation that has passed all checks.
 pub(super) struct Installation<'a> {
@@ -58,12 +78,12 @@ pub(super) struct Installation<'a> {
 
 impl<'a> Installation<'a> {
     /// Compares the files with the host's, and checks both. Changes nothing.
-    pub fn prepare(files: &'a MemberFiles, overwrite: bool) -> Result<Self, CommandError> {
+    pub fn prepare(files: &'a MemberFiles, overwrite: bool) -> Result<Self, FailedCheck> {
         if !geteuid().is_root() {
-            return Err(CommandError::failure("this command must run as root; use sudo"));
+            return Err(CommandError::failure("this command must run as root; use sudo").into());
         }
         if let Some(name) = files.others.keys().find(|name| !is_plain_name(name)) {
-            return Err(CommandError::input(format!("invalid file name {name:?}")));
+            return Err(CommandError::input(format!("invalid file name {name:?}")).into());
         }
         let lock = files::lock(Path::new(CONFIG_DIR)).ok();
         let service = Service::inspect().map_err(|error| {
@@ -72,7 +92,8 @@ impl<'a> Installation<'a> {
             )
         })?;
         let (path, record) = (Path::new(PACKAGED_FILE), Record::read()?);
-        let (config_copy, installed) = (with_installed_paths(files)?, read_installed(CONFIG_COPY)?);
+        let config_copy = with_installed_paths(files)?;
+        let installed = read_installed(CONFIG_COPY)?.map(|text| with_current_names(&text));
         let current = files::read_if_exists(path)?;
         let config_change =
             ConfigChange::merge(&config_copy, current.as_deref(), installed.as_deref(), overwrite)?;
@@ -104,7 +125,8 @@ impl<'a> Installation<'a> {
                 return Err(CommandError::failure(format!(
                     "the service has other values for {names}"
                 ))
-                .with_hint("remove them from /etc/default/callboard"));
+                .with_hint("remove them from /etc/default/callboard")
+                .into());
             }
         }
         if let Some(name) = overridden.iter().find(|name| name.to_lowercase().contains("crl")) {
@@ -113,10 +135,11 @@ impl<'a> Installation<'a> {
             ))
             .with_hint(
                 "append it to revoked.crl next to the CA, and remove the option from the host",
-            ));
+            )
+            .into());
         }
-        if is_same_cluster {
-            check_revocations(files)?;
+        if is_same_cluster && let Some(error) = find_missing_revocations(files)? {
+            return Err(FailedCheck { kind: ErrorKind::LacksRevocations, error });
         }
         checks::check_unit(&service, files)?;
         checks::check_addresses(&config, service.state() != ServiceState::Stopped)?;
@@ -162,7 +185,7 @@ impl<'a> Installation<'a> {
             overridden,
             ..Plan::default()
         };
-        Installation {
+        let installation = Installation {
             plan,
             config,
             config_change,
@@ -173,8 +196,8 @@ impl<'a> Installation<'a> {
             record,
             service,
             _lock: lock,
-        }
-        .with_differences(&options)
+        };
+        Ok(installation.with_differences(&options)?)
     }
 
     /// Adds the differences and their consequences to the plan.

@@ -139,8 +139,10 @@ fn is_superseded(name: &str, read: impl Fn(&str) -> Option<String>, files: &Memb
             || old.hosts.iter().all(|host| new.hosts.contains(host)))
 }
 
-/// Fails if the files would bring back a certificate or a CA that has been revoked.
-pub(super) fn check_revocations(files: &MemberFiles) -> Result<(), CommandError> {
+/// Returns the error to report if the files would bring back a revoked certificate or CA.
+pub(super) fn find_missing_revocations(
+    files: &MemberFiles,
+) -> Result<Option<CommandError>, CommandError> {
     for name in Port::ALL.map(|port| port.files().crl) {
         let texts = [read_installed(name)?, files.others.get(name).cloned()];
         let [installed, new] =
@@ -148,13 +150,13 @@ pub(super) fn check_revocations(files: &MemberFiles) -> Result<(), CommandError>
         if installed.keys().any(|serial| !new.contains_key(serial)) {
             let message =
                 format!("these files are outdated: the host's {name} {LACKS_REVOCATIONS}");
-            return Err(CommandError::failure(message).with_hint(
+            return Ok(Some(CommandError::failure(message).with_hint(
                 "use the latest copy of the cluster's directory; if that is lost, `callboard setup \
                  apply` adds the hosts' revocations to an older copy",
-            ));
+            )));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 /// The host's next configuration: that of the directory, with the edits that were made on the host.

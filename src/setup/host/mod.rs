@@ -35,7 +35,8 @@ pub fn install_member(
 ) -> Result<(), CommandError> {
     let files = MemberFiles::collect(dir, |name| files::read_if_exists(&dir.join(name)))?;
     let installation = Installation::prepare(&files, overwrites);
-    let installation = installation.map_err(|error| error.with_hint("nothing was changed"))?;
+    let installation =
+        installation.map_err(|failed| failed.error.with_hint("nothing was changed"))?;
     let Installation { plan, config, config_change, changed_files, .. } = &installation;
     let has_changes = !plan.changes.is_empty();
     let keeps_running = plan.is_installed

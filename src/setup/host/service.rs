@@ -15,7 +15,10 @@ use callboard_common::platform::Account;
 
 use crate::{
     config::{Url, env::Variables, flags::Flags},
-    setup::{files, protocol::ServiceState},
+    setup::{
+        files,
+        protocol::{ServiceState, reported_release},
+    },
     unit_environment::{self, assignments, words},
 };
 
@@ -155,7 +158,7 @@ impl Service {
         let binary = words.find_map(|it| it.strip_prefix("path="))?;
         let version =
             binary.ends_with("/callboard").then(|| output_of(binary, &["version"]))?.ok()?;
-        version.lines().find_map(|line| Some(line.strip_prefix("Callboard Version: ")?.to_owned()))
+        reported_release(&version).map(str::to_owned)
     }
 
     /// Returns the flags and variables of the member's next start, with `extra` after the flags.

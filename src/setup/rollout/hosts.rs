@@ -11,18 +11,18 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use callboard_client::{
-    error::CommandError,
-    input::{password, quoting::shell_quoted},
-    settings::Program,
-};
+use callboard_client::{error::CommandError, input::password, settings::Program};
+use callboard_common::quoting::shell_quoted;
 use serde::de::DeserializeOwned;
 
 use super::ssh::{Output, Shell};
-use crate::setup::{
-    console::explained,
-    files::quoted,
-    protocol::{Action, GREETING, Request, UNKNOWN_REQUEST},
+use crate::{
+    setup::{
+        console::explained,
+        files::quoted,
+        protocol::{Action, AgentError, GREETING, Request, decode_response, reported_release},
+    },
+    types::Version,
 };
 
 const AGENT: &str = "callboard setup agent";
@@ -38,8 +38,8 @@ const READY: &str = "callboard-setup-ready";
 /// Why a step on a host has failed.
 #[derive(Debug)]
 pub(super) enum HostError {
-    /// `ssh` or `sudo` has failed. That says nothing about the member, and the step's outcome is
-    /// unknown.
+    /// `ssh` or `sudo` has failed, or the host has no usable agent. That says nothing about the
+    /// member, and the step's outcome is unknown.
     Unreachable(CommandError),
     /// The host has reported the failure.
     Rejected(CommandError),
@@ -49,6 +49,12 @@ impl From<HostError> for CommandError {
     fn from(error: HostError) -> CommandError {
         let (HostError::Unreachable(error) | HostError::Rejected(error)) = error;
         error
+    }
+}
+
+impl From<AgentError> for HostError {
+    fn from(error: AgentError) -> HostError {
+        HostError::Rejected(CommandError::failure(error.message))
     }
 }
 
@@ -64,9 +70,9 @@ enum Sudo {
 struct Session {
     shell: Shell,
     is_root: bool,
-    /// Each program that has announced itself, with its way to root and its first output. `sudoers`
-    /// can treat the programs differently.
-    programs: BTreeMap<&'static str, (Sudo, String)>,
+    /// Each program that has announced itself, with its way to root. `sudoers` can treat the
+    /// programs differently.
+    programs: BTreeMap<&'static str, Sudo>,
     /// The unpacked binary that serves as the agent, instead of the installed one.
     unpacked: Option<String>,
 }
@@ -104,12 +110,21 @@ impl Hosts {
         host: &str,
         request: &Request,
     ) -> Result<T, HostError> {
+        Ok(self.exchange(host, request)??)
+    }
+
+    /// Like [`Self::send`], but keeps the agent's error apart.
+    pub(super) fn exchange<T: DeserializeOwned>(
+        &mut self,
+        host: &str,
+        request: &Request,
+    ) -> Result<Result<T, AgentError>, HostError> {
         let (sudo, agent) = match self.session(host)?.unpacked.clone() {
             Some(binary) => {
-                let script = shell_quoted(&unpacked_agent(&binary));
+                let script = shell_quoted(&unpacked_command(&binary, "setup agent"));
                 (self.start_shell(host)?, format!("sh -c {script}"))
             }
-            None => (self.start_agent(host)?.0, AGENT.to_owned()),
+            None => (self.start_agent(host)?, AGENT.to_owned()),
         };
         let limit = match request {
             Request::AwaitReady { seconds } => STEP_TIMEOUT_MIN + Duration::from_secs(*seconds),
@@ -119,29 +134,42 @@ impl Hosts {
         let request = serde_json::to_string(request).expect("a request is plain data");
         let script = self.pipeline(sudo, &agent, &request);
         let text = self.use_shell(host, |shell| shell.run(&script, limit))?.text;
-        match text.lines().rev().find_map(|it| serde_json::from_str::<Result<T, String>>(it).ok()) {
-            Some(response) => response.map_err(|it| HostError::Rejected(CommandError::failure(it))),
-            None => Err(unreachable(format!("{AGENT} has not responded: {text}"))),
-        }
+        decode_response(&text)
+            .ok_or_else(|| unreachable(format!("{AGENT} has not responded: {text}")))
     }
 
-    /// Returns whether the host's agent is that of release 0.7.0, which has no greeting.
-    pub(super) fn has_first_agent(&mut self, host: &str) -> Result<bool, HostError> {
-        let greeting = match self.session(host)?.unpacked.clone() {
-            Some(binary) => self.check_agent(host, &binary)?,
-            None => self.start_agent(host)?.1,
-        };
-        Ok(!greeting.contains(GREETING))
-    }
-
-    /// Fails unless the agent of an unpacked binary runs. Returns its first output.
-    pub(super) fn check_agent(&mut self, host: &str, binary: &str) -> Result<String, HostError> {
-        let script = format!("({}) || echo \"exit status $?\"", unpacked_agent(binary));
+    /// Fails unless an unpacked binary runs, and is of a supported release.
+    pub(super) fn check_binary(&mut self, host: &str, binary: &str) -> Result<(), HostError> {
+        let script =
+            format!("({}) || echo \"exit status $?\"", unpacked_command(binary, "version"));
         let text = self.run_as_root(host, &script, Duration::ZERO)?;
-        if text.contains(GREETING) || text.contains(UNKNOWN_REQUEST) {
-            return Ok(text);
-        }
-        Err(HostError::Rejected(CommandError::failure(text)))
+        let message = match reported_release(&text) {
+            Some(release) if is_unsupported(release) => {
+                format!("the package has Callboard {release}")
+            }
+            Some(_) => return Ok(()),
+            None => format!("the package's binary does not run on this host: {text}"),
+        };
+        Err(HostError::Rejected(CommandError::failure(message).with_hint(format!(
+            "use a package of Callboard {} or later for the host's system, and install the \
+             libraries that it needs",
+            Version::OLDEST_PEER
+        ))))
+    }
+
+    /// Fails if the installed binary is of an unsupported release. One that does not run passes.
+    pub(super) fn check_installed_release(&mut self, host: &str) -> Result<(), HostError> {
+        // `sudoers` may allow only the agent, so this runs as the user who logs in.
+        let text = self.run(host, "callboard version")?.text;
+        let Some(release) = reported_release(&text).filter(|it| is_unsupported(it)) else {
+            return Ok(());
+        };
+        let oldest = Version::OLDEST_PEER;
+        let message = format!("the host has Callboard {release}, and needs {oldest} or later");
+        Err(HostError::Unreachable(CommandError::failure(message).with_hint(format!(
+            "first upgrade it with release {oldest} on this machine: callboard setup apply \
+             --package FILE"
+        ))))
     }
 
     /// Sends further requests to an unpacked binary, or else to the installed one. That lasts as
@@ -162,12 +190,15 @@ impl Hosts {
         }
     }
 
-    fn start_agent(&mut self, host: &str) -> Result<(Sudo, String), HostError> {
-        self.start(host, AGENT, "", &[GREETING, UNKNOWN_REQUEST])
+    fn start_agent(&mut self, host: &str) -> Result<Sudo, HostError> {
+        if !self.session(host)?.programs.contains_key(AGENT) {
+            self.check_installed_release(host)?;
+        }
+        self.start(host, AGENT, "", GREETING)
     }
 
     fn start_shell(&mut self, host: &str) -> Result<Sudo, HostError> {
-        Ok(self.start(host, "sh", &format!("-c 'echo {READY}'"), &[READY])?.0)
+        self.start(host, "sh", &format!("-c 'echo {READY}'"), READY)
     }
 
     /// Runs a script as the user who logs in.
@@ -206,9 +237,10 @@ impl Hosts {
         let script = format!("if [ -e {path} ]; then echo :; base64 {path}; fi");
         let text = self.run_as_root(host, &script, Duration::ZERO)?;
         let decode = |text: &str| {
-            let bytes = STANDARD.decode(text.replace('\n', "")).ok();
-            let invalid = || CommandError::failure(format!("{path}: expected text in UTF-8"));
-            bytes.as_deref().and_then(crate::config::decode_text).ok_or_else(invalid)
+            let invalid =
+                |error: &dyn std::error::Error| CommandError::failure(format!("{path}: {error}"));
+            let bytes = STANDARD.decode(text.replace('\n', "")).map_err(|error| invalid(&error))?;
+            crate::config::decode_text(&bytes).map_err(|error| invalid(&error))
         };
         text.strip_prefix(':').map(decode).transpose()
     }
@@ -240,24 +272,24 @@ impl Hosts {
         if output.is_success { Ok(text.into()) } else { Err(failed()) }
     }
 
-    /// Finds out how a program becomes root, by running it until it prints one of the `greetings`.
+    /// Finds out how a program becomes root, by running it until it prints its `greeting`.
     fn start(
         &mut self,
         host: &str,
         program: &'static str,
         args: &str,
-        greetings: &[&str],
-    ) -> Result<(Sudo, String), HostError> {
+        greeting: &str,
+    ) -> Result<Sudo, HostError> {
         let session = self.session(host)?;
         if let Some(known) = session.programs.get(program) {
-            return Ok(known.clone());
+            return Ok(*known);
         }
         let mut sudo = if session.is_root { Sudo::Needless } else { Sudo::WithoutPassword };
         loop {
             let text = self.run(host, &self.pipeline(sudo, &format!("{program} {args}"), ""))?.text;
-            if greetings.iter().any(|greeting| text.contains(greeting)) {
-                self.session(host)?.programs.insert(program, (sudo, text.clone()));
-                return Ok((sudo, text));
+            if text.contains(greeting) {
+                self.session(host)?.programs.insert(program, sudo);
+                return Ok(sudo);
             }
             if sudo != Sudo::WithoutPassword || self.sudo_password.is_none() {
                 let error = CommandError::failure(&text).with_hint(start_hint(program, &text));
@@ -359,9 +391,9 @@ impl Hosts {
     }
 }
 
-/// Returns the script that runs the agent of an unpacked binary. Hardened hosts mount their
+/// Returns the script that runs an unpacked binary with `args`. Hardened hosts mount their
 /// temporary directories with `noexec`, so it may have to run a copy.
-fn unpacked_agent(binary: &str) -> String {
+fn unpacked_command(binary: &str, args: &str) -> String {
     format!(
         "binary={binary}
         if [ ! -x \"$binary\" ]; then
@@ -370,8 +402,12 @@ fn unpacked_agent(binary: &str) -> String {
             cp \"$binary\" \"$copy\" || exit
             binary=$copy/callboard
         fi
-        \"$binary\" setup agent"
+        \"$binary\" {args}"
     )
+}
+
+fn is_unsupported(release: &str) -> bool {
+    Version::parse(release).is_some_and(|release| release < Version::OLDEST_PEER)
 }
 
 fn unreachable(message: String) -> HostError {
@@ -386,8 +422,7 @@ fn start_hint(program: &str, text: &str) -> String {
             "allow this user to run {name} with sudo; --ask-sudo-password prompts for a password"
         )
     } else {
-        "the host needs sudo, and Callboard 0.7.0 or later; `setup apply --package` installs or \
-         repairs it"
+        "the host needs sudo, and Callboard; `setup apply --package` installs or repairs it"
             .to_owned()
     }
 }

@@ -18,11 +18,11 @@ use crate::{
     config::{self, PACKAGED_FILE, Url},
     setup::{
         console::{Console, explained},
-        directory::{ClusterDir, Phase},
+        directory::ClusterDir,
         host::installed_path,
         member_files::Port,
         names::MemberAddress,
-        protocol::{DataIds, HAS_OTHER_DATA, LACKS_REVOCATIONS, Plan, TAKE_OVER_HINT},
+        protocol::{DataIds, LACKS_REVOCATIONS, Plan},
         running_cluster::{RunningCluster, has_started},
     },
 };
@@ -110,7 +110,7 @@ impl Visit<'_> {
         let own =
             entry.and_then(|it| metrics.iter().find(|(url, _)| it.client_ur_ls.contains(url)));
         let (own, any) = (own.map(|it| &it.1), own.or(metrics.first()).map(|it| &it.1));
-        self.plan(&mut host, own, console).map_err(|error| with_better_hint(error, dir))?;
+        self.plan(&mut host, console)?;
         if let Some(entry) = entry.filter(|_| !host.plan.service.is_running()) {
             check_former_host(entry, &dir.client_urls(member))?;
         }
@@ -139,7 +139,7 @@ impl Visit<'_> {
     ) -> bool {
         let mut is_merged = false;
         for (member, result) in inspections {
-            if !result.as_ref().is_err_and(|error| error.message.contains(LACKS_REVOCATIONS)) {
+            if !self.with_more_revocations.remove(&member.name) {
                 continue;
             }
             let destination = dir.description.ssh_destination(member);
@@ -159,16 +159,6 @@ impl Visit<'_> {
             }
         }
         is_merged
-    }
-}
-
-/// Adds the way to keep a cluster's data, which the first agent does not know.
-fn with_better_hint(error: CommandError, dir: &ClusterDir) -> CommandError {
-    let lacks_hint = error.message.contains(HAS_OTHER_DATA) && !error.message.contains("otherwise");
-    if lacks_hint && dir.state.phase == Phase::New {
-        error.with_hint(TAKE_OVER_HINT)
-    } else {
-        error
     }
 }
 

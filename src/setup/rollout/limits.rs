@@ -1,7 +1,7 @@
 //! Compares a member's new limits with what it holds now.
 
 use callboard_client::error::CommandError;
-use callboard_common::{capacity::capacity, cluster::Metrics, sizes::format_size};
+use callboard_common::{capacity::capacity, cluster::Metrics, metric_names, sizes::format_size};
 
 use crate::config::Config;
 
@@ -23,32 +23,32 @@ pub(super) fn check(
     any: Option<&Metrics>,
 ) -> Result<(), CommandError> {
     // The default history gives way to the keys.
-    let history = any.and_then(|it| it.value("callboard_mvcc_history_bytes"));
+    let history = any.and_then(|it| it.value(metric_names::MVCC_HISTORY_BYTES));
     let history = history.filter(|_| new.is_history_default).unwrap_or_default();
     let data = |name| Some(any?.value(name)? - history);
     let limits = [
         Limit {
             option: "max-connections",
             of: |config| Some(config.max_connections as u64),
-            held: own.and_then(|it| it.value("callboard_connections")),
+            held: own.and_then(|it| it.value(metric_names::CONNECTIONS)),
             describe: |count| format!("open connections ({count})"),
         },
         Limit {
             option: "max-requests-held",
             of: |config| Some(config.max_requests_held as u64),
-            held: own.and_then(|it| it.labelled("callboard_requests_under_way", "class", "held")),
+            held: own.and_then(|it| it.labelled(metric_names::REQUESTS_UNDER_WAY, "class", "held")),
             describe: |count| format!("open long polls and streams ({count})"),
         },
         Limit {
             option: "quota-backend-bytes",
             of: |config| config.quota_backend_bytes,
-            held: data("etcd_mvcc_db_total_size_in_bytes"),
+            held: data(metric_names::ETCD_MVCC_DB_TOTAL_SIZE_IN_BYTES),
             describe: |bytes| format!("data ({})", format_size(bytes)),
         },
         Limit {
             option: "memory-limit",
             of: |config| config.memory_limit.map(|bytes| capacity(bytes as u64)),
-            held: data("callboard_memory_data_bytes"),
+            held: data(metric_names::MEMORY_DATA_BYTES),
             describe: |bytes| format!("data ({} in memory)", format_size(bytes)),
         },
     ];

@@ -3,11 +3,11 @@
 use std::{fs, path::Path, time::Duration};
 
 use bytes::Bytes;
-use callboard_client::{error::CommandError, input::quoting::shell_quoted};
+use callboard_client::error::CommandError;
+use callboard_common::quoting::shell_quoted;
 
 use super::hosts::{HostError, Hosts, STOP_TIMEOUT};
 use crate::setup::{
-    console::explained,
     files::{failed, quoted},
     host::INSTALLED_DIR,
 };
@@ -177,14 +177,7 @@ impl Package {
         let version = version.to_owned();
         let upload = Upload { format, path, binary, version, installed };
         upload.run(hosts, host, upload.installer().rehearse, Duration::ZERO)?;
-        hosts.check_agent(host, &upload.binary).map_err(|error| match error {
-            HostError::Rejected(error) => rejected(format!(
-                "the package's binary does not run on this host: {}\nuse a package of Callboard \
-                 0.7.0 or later for the host's system, and install the libraries that it needs",
-                explained(error)
-            )),
-            error @ HostError::Unreachable(_) => error,
-        })?;
+        hosts.check_binary(host, &upload.binary)?;
         Ok(Some(upload))
     }
 

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use callboard_client::error::CommandError;
-use callboard_common::cluster::Metrics;
 
 use super::{
     hosts::HostError,
@@ -15,29 +14,21 @@ use crate::{
         console::{Console, explained},
         member_files::{CONFIG, MemberFiles},
         options::{self, OptionsFile},
-        protocol::{Plan, Previous, Request, StoredData, release_reason},
+        protocol::{ErrorKind, Plan, Request, StoredData},
     },
 };
 
-/// The release whose agent neither greets nor reports what it replaces.
-const FIRST_AGENT_RELEASE: &str = "0.7.0";
-
 impl Visit<'_> {
-    /// Checks the package on a host, and sets the host's plan. `metrics` are those of its member.
-    pub fn plan(
-        &mut self,
-        host: &mut Host,
-        metrics: Option<&Metrics>,
-        console: &mut Console<'_>,
-    ) -> Result<(), CommandError> {
+    /// Checks the package on a host, and sets the host's plan.
+    pub fn plan(&mut self, host: &mut Host, console: &mut Console<'_>) -> Result<(), CommandError> {
         if !self.prepare_package(host, console)? {
             host.plan.changes.push("new configuration and certificates".to_owned());
             return Ok(());
         }
         host.plan = match host.upload.as_ref().map(|upload| upload.binary.clone()) {
-            Some(binary) => self.plan_with_package(host, &binary, metrics)?,
+            Some(binary) => self.plan_with_package(host, &binary)?,
             // A host without a working binary can report only what is wrong with the package.
-            None => self.ask_agent(host, None, metrics).map_err(|error| {
+            None => self.ask_agent(host, None).map_err(|error| {
                 host.objection.take().map_or_else(|| error.into(), CommandError::failure)
             })?,
         };
@@ -76,20 +67,21 @@ impl Visit<'_> {
     ///
     /// An older release cannot read a configuration that still has an option of a later one. The
     /// installed binary then compares and writes the files, and the package's checks the result.
-    fn plan_with_package(
-        &mut self,
-        host: &mut Host,
-        binary: &str,
-        metrics: Option<&Metrics>,
-    ) -> Result<Plan, HostError> {
-        let first = match self.ask_agent(host, Some(binary), metrics) {
+    fn plan_with_package(&mut self, host: &mut Host, binary: &str) -> Result<Plan, HostError> {
+        let first = self.ask_agent(host, Some(binary));
+        // After its restart, the member could not work with peers of the release that it has now.
+        let has_member = |plan: &Plan| plan.service.is_running() || plan.data != StoredData::Empty;
+        if first.as_ref().is_ok_and(has_member) {
+            self.hosts.check_installed_release(&host.destination)?;
+        }
+        let first = match first {
             Ok(plan) if plan.is_installed && plan.data != StoredData::Unreadable => {
                 return Ok(plan);
             }
             Err(error @ HostError::Unreachable(_)) => return Err(error),
             first => first,
         };
-        let installed = self.ask_agent(host, None, metrics).ok().filter(|plan| plan.is_installed);
+        let installed = self.ask_agent(host, None).ok().filter(|plan| plan.is_installed);
         self.hosts.select_agent(&host.destination, Some(binary))?;
         let Some(mut plan) = installed else { return first };
 
@@ -117,26 +109,14 @@ impl Visit<'_> {
     }
 
     /// Selects the agent of an unpacked `binary`, or the installed one, and asks it for its plan.
-    /// Adds what the first agent leaves out.
-    fn ask_agent(
-        &mut self,
-        host: &Host,
-        binary: Option<&str>,
-        metrics: Option<&Metrics>,
-    ) -> Result<Plan, HostError> {
+    fn ask_agent(&mut self, host: &Host, binary: Option<&str>) -> Result<Plan, HostError> {
         self.hosts.select_agent(&host.destination, binary)?;
         let request = Request::Plan { files: host.files.clone(), overwrite: self.policy.overwrite };
-        let mut plan: Plan = self.hosts.send(&host.destination, &request)?;
-        if plan.is_installed && self.hosts.has_first_agent(&host.destination)? {
-            let config = self.hosts.run(&host.destination, &format!("cat {PACKAGED_FILE}"))?;
-            plan.previous =
-                config.is_success.then(|| Previous { config: config.text, ..Previous::default() });
-            let running = metrics.and_then(|it| it.info("callboard_build_info", "version"));
-            if plan.service.is_running() && running.is_some_and(|it| it != FIRST_AGENT_RELEASE) {
-                plan.restart_for.insert(release_reason(FIRST_AGENT_RELEASE));
-            }
+        let response = self.hosts.exchange(&host.destination, &request)?;
+        if response.as_ref().is_err_and(|error| error.kind == ErrorKind::LacksRevocations) {
+            self.with_more_revocations.insert(host.member.name.clone());
         }
-        Ok(plan)
+        Ok(response?)
     }
 }
 

@@ -15,7 +15,7 @@ use callboard_client::{
         request_op::Request,
     },
 };
-use callboard_common::cluster::{CLUSTER_VERSION_METRIC, Metrics};
+use callboard_common::{cluster::Metrics, metric_names};
 
 use super::procedure::Faults;
 use crate::{
@@ -128,10 +128,10 @@ pub(super) fn read_metrics(dir: &ClusterDir, endpoints: &[String]) -> Vec<(Strin
 /// Returns the cluster version that all `endpoints` support, if the cluster is not at it yet.
 pub(super) fn available_cluster_version(dir: &ClusterDir, endpoints: &[String]) -> Option<String> {
     let all = read_metrics(dir, endpoints);
-    let latest = all.first()?.1.info(CLUSTER_VERSION_METRIC, "latest")?;
+    let latest = all.first()?.1.info(metric_names::CLUSTER_VERSION_INFO, "latest")?;
     let is_behind = |(_, metrics): &(String, Metrics)| {
-        metrics.info(CLUSTER_VERSION_METRIC, "latest") == Some(latest)
-            && metrics.info(CLUSTER_VERSION_METRIC, "version") != Some(latest)
+        metrics.info(metric_names::CLUSTER_VERSION_INFO, "latest") == Some(latest)
+            && metrics.info(metric_names::CLUSTER_VERSION_INFO, "version") != Some(latest)
     };
     all.iter().all(is_behind).then(|| latest.to_owned())
 }
@@ -142,10 +142,11 @@ pub(super) fn find_backup_failure(dir: &ClusterDir, endpoints: &[String]) -> Opt
 }
 
 fn backup_failure_in(all: &[(String, Metrics)]) -> Option<String> {
-    let mut voters =
-        all.iter().filter(|(_, metrics)| metrics.value("etcd_server_is_learner") != Some(1.0));
+    let mut voters = all
+        .iter()
+        .filter(|(_, metrics)| metrics.value(metric_names::ETCD_SERVER_IS_LEARNER) != Some(1.0));
     voters.find_map(|(url, metrics)| {
-        let mut problems = metrics.by_label("callboard_backup_problem", "reason");
+        let mut problems = metrics.by_label(metric_names::BACKUP_PROBLEM, "reason");
         let (reason, _) =
             problems.find(|(reason, value)| *value > 0.0 && BACKUP_FAILURES.contains(reason))?;
         Some(format!("the backup is failing at {url} ({reason}); that member's log has the cause"))
@@ -156,7 +157,7 @@ fn backup_failure_in(all: &[(String, Metrics)]) -> Option<String> {
 /// metrics to this machine.
 pub(super) fn has_backup(dir: &ClusterDir, urls: &[String]) -> Option<bool> {
     let (_, metrics) = read_metrics(dir, urls).pop()?;
-    Some(metrics.value("callboard_backup_enabled") == Some(1.0))
+    Some(metrics.value(metric_names::BACKUP_ENABLED) == Some(1.0))
 }
 
 /// Makes a restarted member the leader. Fails unless it then stores a file. Without `needs_upload`,
@@ -179,9 +180,9 @@ pub(super) fn await_backup(
         }
         // A failed upload counts too, so its error gets time to appear. Waiting for the
         // verification of a full backup could take minutes.
-        polls_since_upload += u32::from(is_positive("callboard_backup_bytes_total"));
+        polls_since_upload += u32::from(is_positive(metric_names::BACKUP_BYTES_TOTAL));
         let has_uploaded = polls_since_upload > 0;
-        let can_continue = is_positive("callboard_backup_last_success_seconds");
+        let can_continue = is_positive(metric_names::BACKUP_LAST_SUCCESS_SECONDS);
         if polls_since_upload > 4 || (can_continue && !has_uploaded && !needs_upload) {
             return Ok(());
         }
@@ -190,8 +191,10 @@ pub(super) fn await_backup(
                 format!("the member has not written to the backup within {}s", wait.as_secs());
             return Err(CommandError::failure(message).with_hint("--wait raises the time limit"));
         }
-        for endpoint in
-            cluster.endpoints.chunks(1).filter(|_| !is_positive("etcd_server_is_leader"))
+        for endpoint in cluster
+            .endpoints
+            .chunks(1)
+            .filter(|_| !is_positive(metric_names::ETCD_SERVER_IS_LEADER))
         {
             // Only the leader accepts this.
             _ = Connection::new(dir, ROOT, endpoint)?

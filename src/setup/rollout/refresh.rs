@@ -50,11 +50,6 @@ pub(super) fn refresh_members(
             dir.description.members().into_iter().map(|it| format!("{}={}", it.name, it.host));
         MemberAddress::parse_founders(&founders.collect::<Vec<_>>())?;
     }
-    for port in Port::ALL {
-        if dir.authority(port).crl.is_none() && !policy.is_certificates_only {
-            dir.authority_mut(port).sign_crl()?;
-        }
-    }
     let members = dir.listed_members();
     if let Some(name) = policy.only.iter().find(|name| !members.iter().any(|it| it.name == **name))
     {

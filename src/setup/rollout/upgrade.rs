@@ -55,15 +55,6 @@ impl Update<'_, '_, '_> {
             action: Action::Reload,
             skips_reload: true,
         };
-        match self.visit.hosts.send(&self.host.destination, &request) {
-            // An older agent reloads nevertheless, which fails if the installed binary is broken or
-            // lacks a new option.
-            Err(HostError::Rejected(_))
-                if self.plan_for(files, overwrite).is_ok_and(|now| now.changes.is_empty()) =>
-            {
-                Ok(())
-            }
-            result => result,
-        }
+        self.visit.hosts.send(&self.host.destination, &request)
     }
 }

@@ -1,6 +1,9 @@
 //! The state of one command's visit to the hosts.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use callboard_client::error::CommandError;
 
@@ -43,6 +46,8 @@ pub(super) struct Visit<'a> {
     pub uploads: BTreeMap<String, Option<Upload>>,
     /// The members that could not be finished, by name, each as the report shows it.
     pub unfinished: BTreeMap<String, String>,
+    /// The members whose hosts have revocations that the directory lacks.
+    pub with_more_revocations: BTreeSet<String>,
     /// The members that are ready or, in a dry run, would have been started.
     pub ready: Vec<String>,
     pub halt: Option<Halt>,
@@ -68,6 +73,7 @@ impl<'a> Visit<'a> {
             package,
             uploads: BTreeMap::new(),
             unfinished: BTreeMap::new(),
+            with_more_revocations: BTreeSet::new(),
             ready: Vec::new(),
             halt: None,
             untried_backups: Vec::new(),

@@ -8,13 +8,13 @@ use crate::{
 };
 
 /// Judges the attempt of the member `own` to catch up with `other`. `caught_up` summarizes the
-/// result, unless the missing changes were unavailable. Returns `None` if either has no summary.
+/// result, unless the missing changes were unavailable.
 pub fn compare(
     own: &AdoptionReport,
     other: &AdoptionReport,
     caught_up: Option<&DataSummary>,
-) -> Option<Comparison> {
-    let (ours, theirs) = own.data.zip(other.data)?;
+) -> Comparison {
+    let (ours, theirs) = (own.data, other.data);
     // Otherwise, this member may have applied entries that the other's log has overwritten.
     let is_prefix = ours.index <= theirs.index
         && (own.log.end.0 == other.log.end.0 || own.log.committed >= ours.index);
@@ -29,7 +29,7 @@ pub fn compare(
         None if is_comparable && ours.revision > theirs.revision => Verdict::Different,
         _ => Verdict::Unknown,
     };
-    Some(Comparison { member: other.log.member, digest: theirs.digest, verdict })
+    Comparison { member: other.log.member, digest: theirs.digest, verdict }
 }
 
 /// Returns what `member` has found about the data of `other`, or `None` if it has not compared it.
@@ -37,7 +37,7 @@ pub fn verdict(member: &AdoptionReport, other: &AdoptionReport) -> Option<Verdic
     if member.log.member == other.log.member {
         return Some(Verdict::Same);
     }
-    let Some((ours, theirs)) = member.data.zip(other.data) else { return Some(Verdict::Unknown) };
+    let (ours, theirs) = (member.data, other.data);
     if (member.log.end, ours.index) == (other.log.end, theirs.index) {
         let is_same = ours.keys_hash == theirs.keys_hash;
         return Some(if is_same { Verdict::Same } else { Verdict::Different });
@@ -46,15 +46,14 @@ pub fn verdict(member: &AdoptionReport, other: &AdoptionReport) -> Option<Verdic
 }
 
 fn recorded<'a>(member: &'a AdoptionReport, other: &AdoptionReport) -> Option<&'a Comparison> {
-    let key = (other.log.member, other.data?.digest);
+    let key = (other.log.member, other.data.digest);
     member.comparisons.iter().find(|it| (it.member, it.digest) == key)
 }
 
 /// Returns whether the member `own` should catch up with `other`, and has not tried yet.
 pub(super) fn should_catch_up(own: &AdoptionReport, other: &AdoptionReport) -> bool {
-    let Some((ours, theirs)) = own.data.zip(other.data) else { return false };
     own.log.end <= other.log.end
-        && (ours.digest != theirs.digest || verdict(own, other).is_none())
+        && (own.data.digest != other.data.digest || verdict(own, other).is_none())
         && recorded(own, other).is_none()
 }
 

@@ -160,7 +160,7 @@ async fn run_election<H: AdoptionHost>(
         log,
         pledge: host.pledged(),
         client_urls: options.client_urls,
-        data: Some(data),
+        data,
         comparisons: Vec::new(),
     };
     // This member's state and those that it has caught up to, by digest. They share their memory.
@@ -184,14 +184,14 @@ async fn run_election<H: AdoptionHost>(
             AdoptionStep::Join(digest) => break (digest, false),
             AdoptionStep::CatchUp(member) => {
                 let other = report_of(host, member).expect("the engine has its report");
-                let theirs = other.data.expect("the engine has compared the summaries");
+                let theirs = other.data;
                 let mut result = None;
                 if let Some(state) = host.catch_up(member, theirs.digest, state.clone()).await {
                     let (summary, state) = summarize::<H>(state, theirs.has_v2_data).await;
                     states.insert(summary.digest, state);
                     result = Some(summary);
                 }
-                own.comparisons.extend(agreement::compare(&own, &other, result.as_ref()));
+                own.comparisons.push(agreement::compare(&own, &other, result.as_ref()));
             }
             AdoptionStep::AwaitConfirmation => {
                 host.report(AdoptionEvent::AwaitingConfirmation);
@@ -208,7 +208,7 @@ async fn run_election<H: AdoptionHost>(
                 // All members write their files concurrently, before the winner is known.
                 let expected =
                     if member == own.log.member { Some(&own) } else { claimant.as_ref() };
-                let digest = expected.and_then(|it| it.data).map(|data| data.digest);
+                let digest = expected.map(|report| report.data.digest);
                 if let Some(origin) = digest.and_then(|it| Some((states.get(&it)?.clone(), it))) {
                     host.prepare(&own.log, Some(origin)).await?;
                 }

@@ -85,12 +85,6 @@ pub enum JoinError {
          If the adoption was reverted, stop and revert the members that still run it instead"
     )]
     AlreadyStarted(MemberId),
-    /// The claimant's conversion could widen access, and this member has not locked etcd out yet.
-    #[error(
-        "member {0:x} would convert the cluster's data with release 0.3.0, which can widen access \
-         to the keys; upgrade that member, and start this one again"
-    )]
-    OutdatedClaimant(MemberId),
     /// The cluster does not list the member.
     #[error(
         "the adopted cluster has no member {0:x}; add one with `callboard member add`, and start \
@@ -182,11 +176,6 @@ fn decide<'a>(
     });
     let favorite = electable.max_by_key(|it| rank(it));
     let step = elect(own, &reports, favorite);
-    if let (&AdoptionStep::Pledge(member), None) = (&step, own.pledge)
-        && reports[1..].iter().any(|it| it.log.member == member && it.data.is_none())
-    {
-        return Err(JoinError::OutdatedClaimant(member));
-    }
     // A member serves its changes only until it starts, which a pledge may allow it to.
     let favorite = favorite.map(|it| it.log.member);
     let sources = match step {
@@ -321,20 +310,4 @@ fn has_quorum(
     let sets = &candidate.voter_sets;
     sets.last().is_some_and(|voters| voters.contains(&candidate.member))
         && sets.iter().all(|voters| 2 * voters.intersection(&supporters).count() > voters.len())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_member_pledges_to_a_release_that_keeps_the_guest_role() {
-        let ids = [MemberId(1), MemberId(2)];
-        let [own, old] = ids.map(|member| AdoptionReport {
-            log: EtcdLog { member, voter_sets: vec![ids.into()], ..EtcdLog::default() },
-            ..AdoptionReport::default()
-        });
-        let claimant = Peer::Waiting(AdoptionReport { pledge: Some(ids[1]), ..old });
-        assert_eq!(decide(&own, [&claimant], false), Err(JoinError::OutdatedClaimant(ids[1])));
-    }
 }

@@ -428,7 +428,7 @@ impl Eligibility {
         let (_, listing) = views().max_by_key(|(_, view)| {
             (self.own_entry(view, is_same).is_some(), view.cluster == self.new_cluster_id())
         })?;
-        // Release 0.1.0 reports no index, so prefer a view in which this member was just added.
+        // etcd reports no index, so prefer a view in which this member was just added.
         let is_added = |view: &ClusterView| {
             self.own_entry(view, is_same).is_some_and(|entry| !view.has_started(entry.id))
         };

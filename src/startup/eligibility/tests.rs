@@ -214,7 +214,7 @@ fn the_history_with_a_quorum_decides() {
     assert!(matches!(decide(&mut eligibility), Ok(Decision::Join { own: MemberId(7), .. })));
 }
 
-/// The leader is down, and the other voters run an earlier release or may have a stale member list.
+/// The leader is down, and the other voters may have a stale member list.
 #[test]
 fn stale_voters_do_not_admit_a_wiped_member() {
     for is_new in [true, false] {

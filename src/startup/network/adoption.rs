@@ -152,7 +152,6 @@ async fn probe_upgrade(client: &HttpClient, url: &str) -> Result<(), QueryError>
     let response = client.fetch_with_headers(url, &path, None, headers, QUERY_TIMEOUT).await?;
     match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => Ok(()),
-        _ if Busy::parse(response.body()).is_some() => Ok(()), // a release before 0.5.0
         status => Err(QueryError::NoUpgrade(status)),
     }
 }
@@ -162,7 +161,7 @@ pub async fn blocks_own_upgrade(dialer: &Arc<Dialer>, url: &str, process: u64) -
     let client = HttpClient::new(Arc::clone(dialer), CONNECT_TIMEOUT);
     match client.fetch(url, REPORT_PATH, None, QUERY_TIMEOUT).await {
         Ok(response) => {
-            Busy::parse(response.body()).is_some_and(|busy| busy.process == Some(process))
+            Busy::parse(response.body()) == Some(Busy { process })
                 && matches!(probe_upgrade(&client, url).await, Err(QueryError::NoUpgrade(_)))
         }
         Err(error) => {

@@ -9,7 +9,7 @@ use hyper::{Method, StatusCode};
 use serde::Deserialize;
 
 use crate::config::Url;
-use crate::startup::{Answer, rejoin::Reply};
+use crate::startup::Answer;
 use crate::storage::mvcc::Member;
 
 use crate::types::{ClusterId, MemberId};
@@ -67,14 +67,12 @@ pub(super) async fn ask(
         let body = serde_json::to_vec(&request).expect("plain data is encoded into memory").into();
         let upload = Upload { method: Method::POST, content_type: "application/json", body };
         let response = client.fetch(url, REJOIN_PATH, Some(upload), QUERY_TIMEOUT).await?;
-        reply = match response.status() {
-            StatusCode::OK => match serde_json::from_slice(response.body())? {
-                rejection @ RejoinResponse::Rejected { .. } => Some(Reply::Response(rejection)),
-                progress => return Ok(vec![Answer::Reply(Reply::Response(progress))]),
-            },
-            StatusCode::NOT_FOUND => Some(Reply::Unsupported),
-            _ => None,
-        };
+        if response.status() == StatusCode::OK {
+            match serde_json::from_slice(response.body())? {
+                rejection @ RejoinResponse::Rejected { .. } => reply = Some(rejection),
+                progress => return Ok(vec![Answer::Reply(progress)]),
+            }
+        }
     }
     let report = match query(client, url).await {
         Ok(report) => Some(Answer::Report(report)),
@@ -85,7 +83,8 @@ pub(super) async fn ask(
     Ok(reply.map(Answer::Reply).into_iter().chain(report).collect())
 }
 
-/// Requests a report. Falls back to the member list for release 0.1.0, which has no reports.
+/// Requests a report. etcd has none, so its member list serves instead, and no empty cluster is
+/// founded next to its data.
 async fn query(client: &HttpClient, url: &str) -> Result<PeerReport, QueryError> {
     let response = client.fetch(url, REPORT_PATH, None, QUERY_TIMEOUT).await?;
     match response.status() {

@@ -10,11 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use callboard_common::replica::is_replica;
-
 use super::eligibility::{Eligibility, EligibilityError};
 use crate::{
-    identity::successor_id,
     storage::{
         aside::AsideNumber,
         data_dir::DataDir,
@@ -33,28 +30,6 @@ const FAILING_DISK_NANOS: u64 = 24 * 60 * 60 * 1_000_000_000;
 /// The maximum number of peer URLs that are learned from responses.
 const PEERS_MAX: usize = 64;
 
-/// What a peer has replied to a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    Response(RejoinResponse),
-    /// The peer runs release 0.1.0, which cannot replace members.
-    Unsupported,
-}
-
-/// Why a member keeps waiting for its replacement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WaitReason {
-    /// The most informative rejection.
-    #[error("{0}")]
-    Rejected(RejoinRejection),
-    /// The leader, if there is one, does not understand the request.
-    #[error(
-        "there is no leader, or the leader runs a release without automatic rejoin; upgrade it, \
-         transfer leadership, or use `callboard member replace`"
-    )]
-    OldRelease,
-}
-
 /// What a member does after a round of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejoinStep {
@@ -62,8 +37,8 @@ pub enum RejoinStep {
     Record(MemberId),
     /// Call [`Rejoin::prepare_directory`], and start with this ID.
     Join(MemberId),
-    /// Send the request again after a delay.
-    Wait(WaitReason),
+    /// Send the request again after a delay. This is the most informative rejection.
+    Wait(RejoinRejection),
     /// Call [`Rejoin::abandon`]: this replacement will never happen.
     Abandon(RejoinRejection),
 }
@@ -137,7 +112,8 @@ impl Rejoin {
     /// Identifies the sender: the number with which it responds on its peer port, and the roster of
     /// the files that it would move aside.
     pub fn identify(&mut self, process: u64, roster: Option<Roster>) {
-        (self.request.process, self.request.roster) = (Some(process), roster);
+        self.request.process = process;
+        self.request.roster = roster;
     }
 
     /// Returns whether the reports show that no leader will ever carry this rejoin out, because the
@@ -161,24 +137,17 @@ impl Rejoin {
     }
 
     /// Returns the next step, given the replies to one round of requests.
-    pub fn decide(&mut self, replies: Vec<Reply>) -> RejoinStep {
-        let (mut step, mut rejection, mut has_old_peer) = (None, None, false);
+    pub fn decide(&mut self, replies: Vec<RejoinResponse>) -> RejoinStep {
+        let (mut step, mut rejection) = (None, None);
         for reply in replies {
             match reply {
-                Reply::Response(RejoinResponse::Added) => {
+                RejoinResponse::Added => {
                     step = self.request.successor.map(RejoinStep::Join).or(step);
                 }
-                // Release 0.5.0 would replace a replica with a learner, which could be promoted.
-                Reply::Response(RejoinResponse::Agreed { successor })
-                    if is_replica(self.request.member.0, true)
-                        && successor == successor_id(self.request.member, false) =>
-                {
-                    has_old_peer = true;
-                }
-                Reply::Response(RejoinResponse::Agreed { successor }) => {
+                RejoinResponse::Agreed { successor } => {
                     step = step.or(Some(RejoinStep::Record(successor)));
                 }
-                Reply::Response(RejoinResponse::Rejected { reason, peers }) => {
+                RejoinResponse::Rejected { reason, peers } => {
                     rejection = rejection.max(Some(reason));
                     let room = PEERS_MAX.saturating_sub(self.peers.len());
                     let is_new = |url: &String| {
@@ -187,15 +156,13 @@ impl Rejoin {
                     let new: Vec<String> = peers.into_iter().filter(is_new).take(room).collect();
                     self.peers.extend(new);
                 }
-                Reply::Unsupported => has_old_peer = true,
             }
         }
         step.unwrap_or(match rejection.unwrap_or(RejoinRejection::NotLeader) {
             reason @ (RejoinRejection::Mismatch | RejoinRejection::Superseded) => {
                 RejoinStep::Abandon(reason)
             }
-            RejoinRejection::NotLeader if has_old_peer => RejoinStep::Wait(WaitReason::OldRelease),
-            reason => RejoinStep::Wait(WaitReason::Rejected(reason)),
+            reason => RejoinStep::Wait(reason),
         })
     }
 

@@ -64,7 +64,7 @@ fn run(disk: &SimDisk, leader: &mut Leader, rounds_max: u64, steps_max: u64) -> 
     disk.stop_at(disk.steps() + steps_max);
     for _ in 0..rounds_max {
         let replies = match leader.decide(rejoin.request()) {
-            Verdict::Respond(response) => vec![Reply::Response(response)],
+            Verdict::Respond(response) => vec![response],
             Verdict::Propose(change) => {
                 assert!(disk.exists(Path::new(SEGMENT)).unwrap(), "moved before {change:?}");
                 leader.change(change);
@@ -124,7 +124,7 @@ fn a_removal_by_an_operator_ends_the_rejoin() {
     let (mut leader, mut rejoin) = (Leader::of(3), begin());
     leader.change(MemberChange::Remove { id: OLD });
     let Verdict::Respond(response) = leader.decide(rejoin.request()) else { panic!("a change") };
-    let step = rejoin.decide(vec![Reply::Response(response)]);
+    let step = rejoin.decide(vec![response]);
     assert_eq!(step, RejoinStep::Abandon(RejoinRejection::Superseded));
 }
 
@@ -133,15 +133,14 @@ fn the_most_informative_reply_is_reported() {
     use RejoinRejection::{NoQuorum, NotLeader, OtherCluster};
     let rejected = |reason| {
         let peers = ["http://m1:2380", "http://m4:2380"].map(str::to_owned).into();
-        Reply::Response(RejoinResponse::Rejected { reason, peers })
+        RejoinResponse::Rejected { reason, peers }
     };
     let mut rejoin = begin();
     for (replies, expected) in [
-        (vec![], WaitReason::Rejected(NotLeader)),
-        (vec![Reply::Response(RejoinResponse::Added)], WaitReason::Rejected(NotLeader)),
-        (vec![rejected(OtherCluster), rejected(NotLeader)], WaitReason::Rejected(NotLeader)),
-        (vec![Reply::Unsupported, rejected(NotLeader)], WaitReason::OldRelease),
-        (vec![rejected(NoQuorum), Reply::Unsupported], WaitReason::Rejected(NoQuorum)),
+        (vec![], NotLeader),
+        (vec![RejoinResponse::Added], NotLeader),
+        (vec![rejected(OtherCluster), rejected(NotLeader)], NotLeader),
+        (vec![rejected(NoQuorum), rejected(NotLeader)], NoQuorum),
     ] {
         assert_eq!(rejoin.decide(replies), RejoinStep::Wait(expected));
     }

@@ -2,8 +2,7 @@
 //! data, and which membership change comes next.
 //!
 //! Each step follows from the request and the replicated membership, so any leader can continue
-//! where another one stopped. The changes are an ordinary removal and addition, which every
-//! release can apply.
+//! where another one stopped. The changes are an ordinary removal and addition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -151,9 +150,7 @@ impl Replacements {
             return Err(RejoinRejection::OtherReplacement);
         }
         if view.at_peer_url != Some(Busy { process: request.process }) {
-            // Release 0.2.0 cannot parse the specific reason.
-            let reason = request.process.map(|_| RejoinRejection::NotAtPeerUrl);
-            return Err(reason.unwrap_or(RejoinRejection::NotSilent));
+            return Err(RejoinRejection::NotAtPeerUrl);
         }
         if silence < self.silence_min {
             return Err(RejoinRejection::NotSilent);

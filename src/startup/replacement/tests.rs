@@ -39,7 +39,7 @@ impl Leader {
             role: Role::Leader,
             active: (2..=size).map(MemberId).collect(),
             connected: BTreeSet::new(),
-            at_peer_url: Some(Busy { process: None }),
+            at_peer_url: Some(Busy { process: 0 }),
             now: Duration::ZERO,
         }
     }
@@ -250,10 +250,9 @@ fn a_learner_is_replaced_by_a_voter_only_if_it_replaces_one_itself() {
 fn only_the_process_at_the_peer_url_is_replaced() {
     let busy = |process| Some(Busy { process });
     for (process, at_peer_url, expected) in [
-        (Some(5), busy(Some(5)), None),
-        (Some(5), busy(Some(6)), Some(RejoinRejection::NotAtPeerUrl)),
-        (Some(5), None, Some(RejoinRejection::NotAtPeerUrl)),
-        (None, None, Some(RejoinRejection::NotSilent)),
+        (5, busy(5), None),
+        (5, busy(6), Some(RejoinRejection::NotAtPeerUrl)),
+        (5, None, Some(RejoinRejection::NotAtPeerUrl)),
     ] {
         let mut leader = Leader { at_peer_url, ..Leader::of(3) };
         assert_eq!(leader.rejection(&RejoinRequest { process, ..confirmed() }), expected);

@@ -78,7 +78,7 @@ impl<'a> Writer<'a> {
         let mut tree = Bucket::new(self);
         for (name, root) in buckets {
             let value = [root.to_le_bytes(), [0; 8]].concat(); // etcd does not use the sequence
-            tree.push(BUCKET, name.as_bytes(), &value)?;
+            tree.push(BUCKET, name.as_bytes(), value.len(), |out| out.extend_from_slice(&value))?;
         }
         let root = tree.finish()?;
         self.flush()?;
@@ -152,11 +152,28 @@ impl<'b, 'a> Bucket<'b, 'a> {
 
     /// Adds an item. Keys must be added in ascending order.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> ControlFlow<()> {
-        self.push(0, key, value)
+        self.put_with(key, value.len(), |out| out.extend_from_slice(value))
     }
 
-    fn push(&mut self, flags: u32, key: &[u8], value: &[u8]) -> ControlFlow<()> {
-        let bytes = ELEMENT_BYTES + key.len() + value.len();
+    /// Like [`Bucket::put`], for a value of `len` bytes that `append` encodes. The counting pass does
+    /// not call it.
+    pub fn put_with(
+        &mut self,
+        key: &[u8],
+        len: usize,
+        append: impl FnOnce(&mut Vec<u8>),
+    ) -> ControlFlow<()> {
+        self.push(0, key, len, append)
+    }
+
+    fn push(
+        &mut self,
+        flags: u32,
+        key: &[u8],
+        len: usize,
+        append: impl FnOnce(&mut Vec<u8>),
+    ) -> ControlFlow<()> {
+        let bytes = ELEMENT_BYTES + key.len() + len;
         if !self.leaf.items.is_empty() && HEADER_BYTES + self.leaf.bytes + bytes > PAGE_BYTES {
             self.end_leaf()?;
         }
@@ -165,11 +182,13 @@ impl<'b, 'a> Bucket<'b, 'a> {
             leaf.first.clear();
             leaf.first.extend_from_slice(key);
         }
-        leaf.items.push((flags, key.len(), value.len()));
+        leaf.items.push((flags, key.len(), len));
         leaf.bytes += bytes;
         if self.writer.sink.is_some() {
             leaf.data.extend_from_slice(key);
-            leaf.data.extend_from_slice(value);
+            let end = leaf.data.len() + len;
+            append(&mut leaf.data);
+            assert_eq!(leaf.data.len(), end, "the value must have the announced length");
         }
         ControlFlow::Continue(())
     }

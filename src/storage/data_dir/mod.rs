@@ -18,8 +18,7 @@
 //!
 //! `member/` is self-contained, because etcd runbooks move it alone into an empty data directory.
 //! It is recognized by the checksummed header of a snapshot. Its format is the one named in
-//! `member/format`, or 2 if that file does not exist. Format 2 never writes the file, so releases
-//! that do not know it can still use the directory.
+//! `member/format`, or 2 if that file does not exist. Format 2 never writes the file.
 
 mod error;
 

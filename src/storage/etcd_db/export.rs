@@ -16,7 +16,7 @@ use super::{
     bucket,
     messages::{
         Alarm, Lease, Permission, READ, READ_WRITE, Role, User, UserOptions, WRITE, push_key,
-        push_revision, push_value,
+        push_revision, push_value, value_len,
     },
     name,
 };
@@ -29,6 +29,7 @@ use crate::{
             record::{KeyRecord, LeaseHolder, LeaseRecord},
         },
         snapshot::SnapshotMeta,
+        tree::preloaded,
         v3::{self, RevisionRow},
     },
     types::MemberId,
@@ -76,20 +77,19 @@ fn fill(
     writer.bucket(bucket::CALLBOARD, |bucket| write_extras(bucket, meta, state))?;
     writer.bucket(bucket::CLUSTER, |bucket| bucket.put(name::CLUSTER_VERSION, CLUSTER_VERSION))?;
     writer.bucket(bucket::KEY, |bucket| {
-        let (mut key, mut value) = (Vec::new(), Vec::new());
+        let mut key = Vec::new();
         // Like etcd 3.6, keep the deletions of the compacted revision for watches that start there.
         let (earlier, last) =
             compacted.split_at(compacted.partition_point(|it| it.mod_revision < state.compacted));
         let mut last: Vec<_> = last.iter().map(RevisionRow::of).collect();
         last.extend(v3::compacted_deletions(state));
         last.sort_by_key(|row| row.sub);
-        let mut rows = earlier.iter().map(RevisionRow::of).chain(last).chain(v3::later_rows(state));
+        let mut rows =
+            preloaded(earlier).map(RevisionRow::of).chain(last).chain(v3::later_rows(state));
         rows.try_for_each(|row| {
             key.clear();
-            value.clear();
             push_key(&mut key, &row);
-            push_value(&mut value, &row);
-            bucket.put(&key, &value)
+            bucket.put_with(&key, value_len(&row), |out| push_value(out, &row))
         })
     })?;
     writer.bucket(bucket::LEASE, |bucket| leases(bucket, state))?;

@@ -5,10 +5,14 @@
 use bytes::Bytes;
 use prost::{
     Message,
-    encoding::{WireType, encode_key, encode_varint},
+    encoding::{WireType, encode_key, encode_varint, encoded_len_varint},
 };
 
-use crate::{command, storage::v3::RevisionRow, types::Revision};
+use crate::{
+    command,
+    storage::{mvcc::record::KeyHead, v3::RevisionRow},
+    types::Revision,
+};
 
 /// `mvccpb.KeyValue`, for reading only.
 #[derive(Clone, PartialEq, Message)]
@@ -149,6 +153,18 @@ pub fn push_value(out: &mut Vec<u8>, row: &RevisionRow<'_>) {
         push_bytes(out, 5, written.value());
         push_number(out, 6, written.lease.0 as u64);
     }
+}
+
+/// Returns the number of bytes that [`push_value`] appends.
+pub(super) fn value_len(row: &RevisionRow<'_>) -> usize {
+    let number_len = |number: u64| if number == 0 { 0 } else { 1 + encoded_len_varint(number) };
+    let bytes_len = |bytes: &[u8]| number_len(bytes.len() as u64) + bytes.len();
+    let written_len = row.written.map_or(0, |written| {
+        let KeyHead { create_revision, mod_revision, version, lease, .. } = **written;
+        let numbers = [create_revision.0, mod_revision.0, version, lease.0 as u64];
+        numbers.into_iter().map(number_len).sum::<usize>() + bytes_len(written.value())
+    });
+    bytes_len(row.key) + written_len
 }
 
 fn push_bytes(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {

@@ -5,6 +5,8 @@
 //! [`Membership::check`] decides whether a change is valid, with the same result on every member.
 //! The checks here depend on which peers the local member can reach.
 
+use callboard_common::error_messages;
+
 use super::membership::{Member, Membership};
 use crate::types::MemberId;
 
@@ -15,7 +17,7 @@ pub enum ReconfigError {
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
     /// Too few members are reachable, or they have not been reachable for long enough.
-    #[error("etcdserver: unhealthy cluster")]
+    #[error("{}", error_messages::UNHEALTHY)]
     Unhealthy,
 }
 

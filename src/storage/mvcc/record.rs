@@ -502,6 +502,9 @@ impl Item for KeyRecord {
     fn ordered_bytes(key: &[u8]) -> &[u8] {
         key
     }
+    fn preload(&self) {
+        std::hint::black_box((self.mod_revision, self.0.slice.first().copied()));
+    }
     fn tag(key: &[u8]) -> u32 {
         tag_of_bytes(key)
     }

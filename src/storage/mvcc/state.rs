@@ -179,6 +179,14 @@ impl State {
         attached.take_while(move |attached| attached.lease == lease).map(|attached| &attached.key)
     }
 
+    /// Returns the number of keys that are attached to a v3 lease, without visiting each.
+    pub fn key_count_of_lease(&self, lease: LeaseId) -> usize {
+        let first_of = |id| Attached { lease: LeaseId(id), key: Bytes::new() };
+        let next = lease.0.checked_add(1).map(first_of);
+        let end = next.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        self.attached.count(Bound::Included(&first_of(lease.0)), end)
+    }
+
     /// Returns the first key at or after `from` that is attached to a v3 lease.
     pub fn key_of_lease_from(&self, lease: LeaseId, from: &[u8]) -> Option<&Bytes> {
         let from = Attached { lease, key: Bytes::copy_from_slice(from) };

@@ -50,7 +50,10 @@ pub enum TrialError {
     ForeignKeys,
     #[error("{OPEN_TRIALS_MAX} deployments are open already; wait for one of them")]
     TooMany,
-    #[error("the change would end a key's v2 TTL, which a revert cannot restore; keep the lease")]
+    #[error(
+        "the change would end a key's v2 TTL, which a revert cannot restore; keep the TTL, as \
+         `put --ignore-lease` does, or deploy without --revert-on-failure"
+    )]
     EndsV2Ttl,
 }
 

@@ -45,7 +45,7 @@ pub struct SnapshotWriter {
 
 /// How the record that is arriving in parts is stored.
 enum LongRecord {
-    /// As a chunk of its own, whose header is written last. All releases can read this.
+    /// As a chunk of its own, whose header is written last.
     Chunk { offset: u64, len: u32, crc: u32 },
     /// As one frame per part.
     Parts,

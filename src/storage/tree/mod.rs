@@ -79,6 +79,18 @@ pub trait Item: Clone {
     fn ordered_bytes(_key: &Self::Key) -> &[u8] {
         &[]
     }
+
+    /// Reads the memory behind the item, for [`preloaded`]. Does nothing by default.
+    fn preload(&self) {}
+}
+
+/// Iterates over items whose memory is scattered, and loads them into the CPU cache a few at a time.
+/// The processor overlaps those cache misses, whereas the work on each item would separate them.
+pub fn preloaded<T: Item>(items: &[T]) -> impl Iterator<Item = &T> {
+    items.chunks(LEAF_MAX).flat_map(|chunk| {
+        chunk.iter().for_each(T::preload);
+        chunk
+    })
 }
 
 /// Hashes a key's bytes for [`Item::tag`]. The hash does not need to be collision-resistant: if all

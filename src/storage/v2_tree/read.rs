@@ -1,6 +1,6 @@
 //! The read operations of the v2 API.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::{
     storage::mvcc::{
         State,
         record::{DirRecord, KeyRecord},
-        watch::{below, bounds_below, is_tree_key},
+        watch::{bounds_below, is_tree_key},
     },
     types::{ClusterVersion, Revision},
 };
@@ -17,17 +17,46 @@ use crate::{
 /// Returns the node at `path`, which must be normalized. A directory includes its visible children,
 /// or all visible descendants if `recursive` is set. Children are sorted bytewise by key.
 pub fn get(state: &State, path: &[u8], recursive: bool) -> Result<V2Node, V2StoreError> {
-    if let Some(file) = file(state, path, recursive) {
-        return Ok(file);
-    }
-    let mut node = dir_node(state, path).ok_or_else(|| missing(state, path))?;
-    node.kind = V2Kind::Dir(Some(children(state, path, recursive)));
-    Ok(node)
+    get_within(state, path, recursive, ReadLimit::NONE).expect("there is no limit")
 }
 
-/// Returns the node at `path` if a read addresses a file there.
-pub fn file(state: &State, path: &[u8], recursive: bool) -> Option<V2Node> {
-    addressed_key(state, path, recursive).map(|file| V2Node::current(state, file))
+/// Bounds the work of a listing.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadLimit {
+    /// The number of keys and markers to visit.
+    pub records: usize,
+    /// The total size of the listed keys and values.
+    pub bytes: usize,
+}
+
+impl ReadLimit {
+    const NONE: ReadLimit = ReadLimit { records: usize::MAX, bytes: usize::MAX };
+
+    /// Subtracts one record. Returns `None` if that exceeds the limit.
+    fn take(&mut self, bytes: usize) -> Option<()> {
+        self.records = self.records.checked_sub(1)?;
+        self.bytes = self.bytes.checked_sub(bytes)?;
+        Some(())
+    }
+}
+
+/// Like [`get`], but gives up and returns `None` once the listing of a directory exceeds `limit`.
+pub fn get_within(
+    state: &State,
+    path: &[u8],
+    recursive: bool,
+    mut limit: ReadLimit,
+) -> Option<Result<V2Node, V2StoreError>> {
+    if let Some(file) = addressed_key(state, path, recursive) {
+        return Some(Ok(V2Node::current(state, file)));
+    }
+    let (from, to) = bounds_below(path);
+    if recursive && state.keys.count(Bound::Included(&from), Bound::Excluded(&to)) > limit.records {
+        return None; // without a listing that would be discarded
+    }
+    let kind = V2Kind::Dir(Some(children(state, path, recursive, &mut limit)?));
+    let node = dir_node(state, path).map(|node| V2Node { kind, ..node });
+    Some(node.ok_or_else(|| missing(state, path)))
 }
 
 /// Returns the key that a read of `path` addresses. The root is never one, even if v3 has a key `/`.
@@ -61,22 +90,6 @@ pub(super) fn has_contents(state: &State, path: &[u8]) -> bool {
 /// Returns whether `path` is a directory: the root, or one with a marker or with a key below it.
 pub fn is_dir(state: &State, path: &[u8]) -> bool {
     path == b"/" || state.dirs.contains(path) || first_key_below(state, path).is_some()
-}
-
-/// Returns whether listing `path` reads at most `max` keys and markers, and at most `bytes_max`
-/// bytes of keys and values. All descendants count even in a non-recursive listing, because finding
-/// the children has to skip over the rest.
-pub fn has_at_most(state: &State, path: &[u8], max: usize, bytes_max: usize) -> bool {
-    let (from, to) = bounds_below(path);
-    let bounds = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
-    let (mut keys, mut bytes) = (0, 0);
-    for record in state.keys.range(bounds.0, bounds.1).take(max + 1) {
-        keys += 1;
-        bytes += record.len();
-    }
-    keys <= max
-        && bytes <= bytes_max
-        && keys + state.dirs.range(bounds.0, bounds.1).take(max + 1).count() <= max
 }
 
 /// Returns the directory at `path` without its children, if it exists.
@@ -134,61 +147,63 @@ pub(super) fn missing(state: &State, path: &[u8]) -> V2StoreError {
     V2StoreError { code: V2Code::KeyNotFound, cause: path.to_vec(), index: state.revision }
 }
 
-/// Returns the visible children of `dir`, sorted bytewise by key.
-fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
-    let (mut nodes, mut dirs) = (Vec::new(), BTreeSet::new());
-    let (from, to) = bounds_below(dir);
-    let mut next = from.clone();
-    loop {
-        let mut keys = state.keys.range(Bound::Included(&next), Bound::Excluded(&to));
-        let Some((key, is_visible)) = keys.find_map(|record| {
-            let rest = below(dir, record.key()).filter(|_| is_tree_key(record.key()))?;
-            match rest.iter().position(|&b| b == b'/') {
-                None => {
-                    if !rest.starts_with(b"_") {
-                        // The iterator simply continues after a file. Only a directory requires a
-                        // seek.
-                        nodes.push(V2Node::current(state, record));
-                    }
-                    None
-                }
-                Some(slash) => {
-                    let end = record.key().len() - rest.len() + slash;
-                    let path = record.key()[..end].to_vec();
-                    Some((path, !rest.starts_with(b"_")))
-                }
-            }
-        }) else {
-            break;
-        };
-        if is_visible {
-            dirs.insert(key.clone());
-        }
-        next = bounds_below(&key).1; // skip everything below this child
-    }
-    let mut next = from;
-    while let Some(marker) = state.dirs.range(Bound::Included(&next), Bound::Excluded(&to)).next() {
-        let rest = below(dir, &marker.path).expect("the marker is within the bounds");
-        let end = marker.path.len() - rest.len()
-            + rest.iter().position(|&b| b == b'/').unwrap_or(rest.len());
-        let path = marker.path[..end].to_vec();
-        if !rest.starts_with(b"_") {
-            dirs.insert(path.clone());
-        }
-        next = if marker.path.len() == end {
-            // The marker is the directory itself, and the next one may be its sibling.
-            [&path[..], b"\0"].concat()
+/// Returns the visible children of `dir`, sorted bytewise by key, or `None` if that exceeds `limit`.
+fn children(
+    state: &State,
+    dir: &[u8],
+    recursive: bool,
+    limit: &mut ReadLimit,
+) -> Option<Vec<V2Node>> {
+    let (mut nodes, mut dirs) = (Vec::<V2Node>::new(), Vec::new());
+    let (from, _) = bounds_below(dir);
+    let mut seek_key = Vec::new();
+    // A child's path ends at the first slash after `dir`, or with the path of the record.
+    let child_len = |path: &[u8]| {
+        memchr::memchr(b'/', &path[from.len()..]).map_or(path.len(), |slash| from.len() + slash)
+    };
+    let is_hidden = |child: &[u8]| child[from.len()..].starts_with(b"_");
+
+    let mut markers = state.dirs.from(&from);
+    while let Some(marker) = markers.next().filter(|marker| marker.path.starts_with(&from)) {
+        let child = &marker.path[..child_len(&marker.path)];
+        limit.take(child.len())?;
+        // The marker of the child itself may be followed by that of a sibling.
+        if child.len() == marker.path.len() {
+            dirs.push((child, Some(marker)));
         } else {
-            bounds_below(&path).1
-        };
+            dirs.push((child, None));
+            markers = state.dirs.from(end_of_dir(child, &mut seek_key));
+        }
     }
-    // Only v3 can put a key at the path of a directory. The stable sort lists the key first.
-    for path in
-        dirs.iter().filter(|path| state.key(path).is_none() || is_shown_with_key(state, path))
-    {
-        let Some(mut node) = dir_node(state, path) else { continue };
+    let mut keys = state.keys.from(&from);
+    while let Some(record) = keys.next().filter(|record| record.key().starts_with(&from)) {
+        let child = &record.key()[..child_len(record.key())];
+        let is_file = child.len() == record.key().len();
+        limit.take(if is_file { record.len() } else { child.len() })?;
+        if !is_tree_key(record.key()) {
+            continue;
+        }
+        if !is_file {
+            dirs.push((child, None));
+            keys = state.keys.from(end_of_dir(child, &mut seek_key));
+        } else if !is_hidden(child) {
+            nodes.push(V2Node::current(state, record));
+        }
+    }
+    // The stable sort keeps a directory's own marker first.
+    dirs.sort_by_key(|(path, _)| *path);
+    dirs.dedup_by_key(|(path, _)| *path);
+    let files = nodes.len();
+    for &(path, marker) in dirs.iter().filter(|(path, _)| !is_hidden(path)) {
+        // Only v3 can put a key at the path of a directory. The final sort lists the key first.
+        let has_key = nodes[..files].binary_search_by_key(&path, |file| &file.key[..]).is_ok();
+        if has_key && !is_shown_with_key(state, path) {
+            continue;
+        }
+        let marked = marker.map(|marker| V2Node::dir(marker));
+        let Some(mut node) = marked.or_else(|| dir_node(state, path)) else { continue };
         if recursive {
-            node.kind = V2Kind::Dir(Some(children(state, path, true)));
+            node.kind = V2Kind::Dir(Some(children(state, path, true, limit)?));
         }
         nodes.push(node);
     }
@@ -196,7 +211,15 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
         nodes.sort_by(|one, other| one.key.cmp(&other.key));
     }
     nodes.shrink_to_fit(); // most directories of a deep tree have one child
-    nodes
+    Some(nodes)
+}
+
+/// Returns the first key after those below `dir`, which it writes to `buffer`.
+fn end_of_dir<'a>(dir: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
+    buffer.clear();
+    buffer.extend_from_slice(dir);
+    buffer.push(b'/' + 1);
+    buffer
 }
 
 #[cfg(test)]
@@ -209,7 +232,7 @@ mod tests {
     };
 
     #[test]
-    fn has_at_most_counts_keys_markers_and_bytes() {
+    fn a_listing_gives_up_beyond_its_limit() {
         let mut state = State::new(Vec::new());
         let mut set = |path: &str, dir, bytes| {
             let value = Bytes::from(vec![b'v'; bytes]);
@@ -222,16 +245,24 @@ mod tests {
         set("/dirs/a", true, 0);
         set("/dirs/b", true, 0);
         set("/large/a", false, 1000);
-        for (path, max, bytes_max, expected) in [
+        (0..10).for_each(|number| set(&format!("/deep/a/{number}"), false, 1000));
+        for (path, records, bytes, expected) in [
             ("/keys", 2, 1000, true),
             ("/keys", 1, 1000, false),
             ("/dirs", 2, 1000, true),
             ("/dirs", 1, 1000, false),
             ("/large", 2, 2000, true),
             ("/large", 2, 1000, false),
+            ("/large/a", 0, 0, true),
+            ("/deep", 2, 100, true),
         ] {
-            let result = has_at_most(&state, path.as_bytes(), max, bytes_max);
-            assert_eq!(result, expected, "{path}, {max} keys, {bytes_max} bytes");
+            let result = get_within(&state, path.as_bytes(), false, ReadLimit { records, bytes });
+            let whole = get(&state, path.as_bytes(), false);
+            assert_eq!(
+                result,
+                expected.then_some(whole),
+                "{path}, {records} records, {bytes} bytes"
+            );
         }
     }
 }

@@ -5,7 +5,10 @@
 use super::{RangeAtRevision, V3Error, historical_range};
 use crate::{
     command::KeyRange,
-    storage::mvcc::{State, record::KeyRecord},
+    storage::{
+        mvcc::{State, record::KeyRecord},
+        tree::{Item as _, preloaded},
+    },
     types::Revision,
 };
 
@@ -36,7 +39,7 @@ pub fn revisions(
         return Ok(revision); // etcd returns an empty result instead of an error
     }
     let at = historical_range::revision_of(state, revision)?;
-    compacted_rows(state, at).iter().map(RevisionRow::of).for_each(&mut visit);
+    preloaded(&compacted_rows(state, at)).map(RevisionRow::of).for_each(&mut visit);
     later_rows(state).take_while(|row| row.revision <= at).for_each(visit);
     Ok(at.0 as i64)
 }
@@ -84,19 +87,22 @@ pub fn later_rows(state: &State) -> impl Iterator<Item = RevisionRow<'_>> {
 /// returns all compacted versions.
 fn compacted_rows(state: &State, at: Revision) -> Vec<KeyRecord> {
     let all = KeyRange { key: "".into(), range_end: "\0".into() };
-    let mut has_keys = false;
-    let mut rows = Vec::new();
-    for record in RangeAtRevision::new(state, &all, at).iter(state, None) {
-        has_keys = true;
-        if record.mod_revision <= state.compacted {
-            rows.push(record.clone());
-        }
+    let mut range = RangeAtRevision::new(state, &all, at);
+    if range.iter(state, None).next().is_none() && state.compacted.0 > 0 {
+        range = RangeAtRevision::new(state, &all, state.compacted);
     }
-    if !has_keys && state.compacted.0 > 0 {
-        rows.extend(RangeAtRevision::new(state, &all, state.compacted).iter(state, None).cloned());
+    // With the revision next to each record, the sort reads no records.
+    let mut rows = Vec::with_capacity(state.key_count());
+    let records = range.iter(state, None).filter(|record| record.mod_revision <= state.compacted);
+    rows.extend(records.map(|record| (record.mod_revision, record.clone())));
+    rows.sort_unstable_by_key(|(revision, _)| *revision);
+    for revision in rows.chunk_by_mut(|one, other| one.0 == other.0) {
+        revision.iter().skip(1).for_each(|(_, record)| record.preload());
+        revision.sort_unstable_by_key(|(_, record)| record.sub());
     }
-    rows.sort_unstable_by_key(|record| (record.mod_revision, record.sub()));
-    rows
+    let mut records: Vec<_> = rows.into_iter().map(|(_, record)| record).collect();
+    records.shrink_to_fit(); // it has taken over the larger allocation
+    records
 }
 
 #[cfg(test)]

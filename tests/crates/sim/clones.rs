@@ -26,7 +26,7 @@ impl World {
                 member: record.id,
                 name: record.name,
                 peer_urls: record.peer_urls,
-                process: Some(CLONE_PROCESS),
+                process: CLONE_PROCESS,
                 ..RejoinRequest::default()
             };
             self.receive_request(leader, CLONE_PROCESS, request);

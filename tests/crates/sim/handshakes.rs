@@ -40,7 +40,7 @@ pub fn handshake(
 ) -> Handshake {
     let (from, to) = (caller.identity.member_id, callee.identity.member_id);
     let (theirs, state) = (caller.introduce(), callee.state.load());
-    match callee.compare_history(from, Some(&theirs)) {
+    match callee.compare_history(from, &theirs) {
         Kinship::Same => {}
         Kinship::Unknown => return Handshake::Postponed,
         Kinship::Different => return Handshake::DifferentHistory,

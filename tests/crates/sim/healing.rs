@@ -13,7 +13,6 @@ use std::time::Duration;
 use callboard::actors::mailbox::ReplySender;
 use callboard::command::{Command, MemberChange};
 use callboard::startup::Answer;
-use callboard::startup::rejoin::Reply;
 use callboard::startup::replacement::{LocalView, Replacements, Role, Verdict};
 use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::State;
@@ -217,7 +216,7 @@ impl World {
         let lost =
             self.lost.filter(|&lost| id_of(lost) == request.member && self.can_dial(m, lost));
         let at_peer_url = match self.options.planted {
-            Some(Planted::UncheckedPeerUrl) => request.process,
+            Some(Planted::UncheckedPeerUrl) => Some(request.process),
             _ => lost.and_then(|lost| Some(self.members[lost].starting.as_ref()?.process)),
         };
         let view = LocalView {
@@ -227,7 +226,7 @@ impl World {
             active: active.map(id_of).collect(),
             connected: run.known_peers.versions().keys().copied().collect(),
             roster: &run.published.history.roster(),
-            at_peer_url: at_peer_url.map(|process| Busy { process: Some(process) }),
+            at_peer_url: at_peer_url.map(|process| Busy { process }),
             now: Duration::from_micros(self.now),
         };
         let silence = Duration::from_micros(self.settings.election_ticks as u64 * HEARTBEAT);
@@ -251,7 +250,7 @@ impl World {
         };
         let starting = self.members[asker].starting.as_mut().expect("it is starting");
         if starting.request() == Some(to) {
-            starting.replies.push((String::new(), Answer::Reply(Reply::Response(response))));
+            starting.replies.push((String::new(), Answer::Reply(response)));
         }
     }
 

@@ -23,7 +23,7 @@ fn states_in(response: &Response) -> String {
     let state = |NamedWatcher { name, state, reason, .. }| {
         format!("{name}={}{}", state.name(), reason.map(|it| format!(":{it}")).unwrap_or_default())
     };
-    report.named.unwrap().watchers.into_iter().map(state).collect::<Vec<_>>().join(" ")
+    report.named.watchers.into_iter().map(state).collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]

@@ -108,7 +108,7 @@ fn edit_metrics(page: &Page, edit: &str) {
 }
 
 #[test]
-fn watch_overflows_are_no_overload_and_missing_metrics_are_dashes() {
+fn watch_overflows_are_no_overload() {
     for dashboard in Dashboard::each() {
         let page = dashboard.open("#/cluster");
         edit_metrics(
@@ -119,11 +119,6 @@ fn watch_overflows_are_no_overload_and_missing_metrics_are_dashes() {
         page.wait_text("catching up");
         assert!(!page.shows(".mailbox.is-bad, .mailbox.is-warning, .graph-table .bad"));
         page.wait_text("No mailbox is overloaded.");
-
-        // The metrics of 0.4.0.
-        edit_metrics(&page, r#"text => text.replace(/^.*(_peak|_overflows|"watch").*$/gm, '')"#);
-        wait_for_figures(&page, "watch", "–;–;–;–");
-        wait_for_figures(&page, "store", "0 of 4,096;–;.*;0");
     }
 }
 

@@ -100,11 +100,7 @@ fn the_page_pauses_and_changes_the_server_after_every_error() {
         assert!(now() - start > Duration::from_millis(900), "{status}");
     }
 
-    // Callboard 0.6.0 does not have the parameter.
-    respond(first, "400 Bad Request", r#"unknown parameter "tag""#);
-    let request = next_get(&servers[0]);
-    assert_eq!(request.header("If-None-Match"), Some("\"0\""));
-    respond(request, "200 OK\r\nCallboard-Stale: 9", r#"{"revision":7,"keys":[]}"#);
+    respond(first, "200 OK\r\nCallboard-Stale: 9", r#"{"revision":7,"keys":[]}"#);
     page.wait_text("at revision 7, current 9 seconds ago");
 }
 

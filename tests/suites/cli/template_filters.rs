@@ -65,7 +65,9 @@ fn a_misspelled_attribute_fails_wherever_it_is_used() {
         "'{}'.format(web[0].NAME)",
     ] {
         assert_eq!(render(&expression.replace("NAME", "port")).status, 0, "{expression}");
-        assert_eq!(render(&expression.replace("NAME", "prot")).status, 3, "{expression}");
+        let output = render(&expression.replace("NAME", "prot"));
+        let says_what_to_do = ["prot", "`defined`"].iter().any(|it| output.stderr.contains(it));
+        assert!(output.status == 3 && says_what_to_do, "{expression}: {output:?}");
     }
     for (expression, expected) in [
         ("web | map(attribute='meta.zone') | select('defined') | list", "[]"),

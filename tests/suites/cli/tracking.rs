@@ -215,6 +215,22 @@ fn versions_survive_a_restart_a_saved_snapshot_and_a_backup() {
 }
 
 #[test]
+fn a_bare_rpc_selects_the_rule_of_the_size_limit_unless_it_is_invalid() {
+    for change in [json!({"key": "L2FwcC8="}), json!({"action": "LIMIT", "bytes_max": 100_000})] {
+        let server = Server::start(&[]);
+        let call = |name: &str, body: &Value| -> Value {
+            let request = Request::new("POST", &format!("/v3/tracking/{name}"));
+            let response = server.client().send(&request.body(body.to_string())).unwrap();
+            serde_json::from_slice(&response.body).unwrap()
+        };
+        assert!(call("track", &json!({"versions_max": 1_000_000}))["error"].is_string());
+        assert_eq!(call("listtracked", &json!({}))["enabled"], Value::Null);
+        assert_eq!(call("track", &change)["error"], Value::Null);
+        assert_eq!(call("listtracked", &json!({}))["discards_from_largest"], true, "{change}");
+    }
+}
+
+#[test]
 fn a_busy_prefix_discards_only_its_own_versions_and_that_is_reported() {
     let server = Server::start(&[]);
     for line in ["track /quiet/", "track /busy/", "track --max-bytes=100kB"] {

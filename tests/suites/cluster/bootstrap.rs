@@ -111,8 +111,7 @@ fn start_http_server(respond: impl Fn(&str, &str) -> HttpResponse + Send + 'stat
     url
 }
 
-/// Starts a peer port like that of release 0.1.0, with this cluster ID and these members. Returns
-/// its URL.
+/// Starts a peer port like etcd's, with this cluster ID and these members. Returns its URL.
 fn start_peer(cluster: &'static str, members: impl Fn() -> Value + Send + 'static) -> String {
     start_http_server(move |target, _| match target {
         "/members" => (200, vec![("X-Etcd-Cluster-ID", cluster.to_owned())], members().to_string()),
@@ -139,7 +138,7 @@ fn members_of_a_new_cluster_derive_their_ids_from_the_flags() {
 }
 
 #[test]
-fn member_published_at_a_peer_of_the_last_release_is_rejected() {
+fn a_member_that_has_run_in_an_etcd_cluster_is_rejected() {
     let id = member_id(&["http://127.0.0.1:2".into()], "etcd-cluster");
     let members = move || json!([{ "id": id.0, "name": "b", "peerURLs": ["http://127.0.0.1:2"], "clientURLs": ["http://127.0.0.1:9"] }]);
     for state in ["new", "existing"] {

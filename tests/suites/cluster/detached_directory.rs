@@ -44,12 +44,14 @@ fn leader_and_follower_exit() {
     let follower = (leader + 1) % 5;
     let wal = cluster.member(leader).data_dir().join("member/wal");
     fs::rename(&wal, wal.with_extension("moved")).unwrap();
-    fs::remove_dir_all(cluster.member(follower).data_dir()).unwrap();
+    // The deletion fails if the member creates a file meanwhile.
+    let data = cluster.member(follower).data_dir();
+    poll(SETTLE, || fs::remove_dir_all(&data).ok()).expect("the directory is deleted");
     for n in [leader, follower] {
         assert_eq!(cluster.member(n).wait_exit().code(), Some(1));
         assert!(cluster.member(n).log().contains(DETACHED));
     }
-    assert!(!wal.exists() && !cluster.member(follower).data_dir().exists());
+    assert!(!wal.exists() && !data.exists());
 }
 
 #[test]

@@ -19,7 +19,8 @@ fn doctor_names_the_release_that_a_rejected_member_needs() {
         .header("X-Callboard-From", &cluster.id(2))
         .header("X-Callboard-To", &cluster.id(0))
         .header("X-Callboard-Protocol", "1")
-        .header("X-Callboard-Server-Version", "0.8.0");
+        .header("X-Callboard-Server-Version", "0.8.9")
+        .header("X-Callboard-Store", "0,0");
     cluster.member(2).terminate();
     let response = Client::new(cluster[0].peer_addr()).send(&handshake).unwrap().text();
     assert!(response.contains("install callboard 0.9.0 or later"), "{response}");

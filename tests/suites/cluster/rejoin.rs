@@ -341,7 +341,7 @@ fn invalid_requests_are_rejected() {
         let request = Request::new("POST", "/raft/rejoin").header("Content-Type", content_type);
         request.body(body.to_owned())
     };
-    let other_cluster = r#"{"cluster":1,"member":1,"name":"","peer_urls":[],"successor":null}"#;
+    let other_cluster = r#"{"cluster":1,"member":1,"name":"","peer_urls":[],"process":7}"#;
     for (request, status, text) in [
         (Request::new("GET", "/raft/rejoin"), 405, "Not Allowed"),
         (post("text/plain", ""), 415, "application/json"),

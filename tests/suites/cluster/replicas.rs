@@ -234,7 +234,7 @@ fn an_option_lets_etcds_clients_start_against_a_replica_that_is_cut_off() {
     assert_eq!(gateway("/v3/kv/txn", r#"{"success":[{"request_put":{"key":"L2FwcC9h"}}]}"#), 503);
     assert_eq!(gateway("/v3/kv/put", r#"{"key":"L2FwcC9h"}"#), 503);
     // Callboard's commands ask for stale data themselves, and its health checks never do.
-    let own = [metadata[0], metadata[1], ("user-agent", "callboard/0.6.0")];
+    let own = [metadata[0], metadata[1], ("user-agent", "callboard/0.9.0")];
     assert!(get(&grpc, &own, false).is_err());
     assert_eq!(status_of(&cluster[r], "/health"), 503);
 

@@ -149,7 +149,7 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
         store_bytes_max: None,
         memory_bytes: None,
         peer_urls: Vec::new(),
-        introduction: None,
+        introduction: <_>::default(),
     };
     let sender = SnapshotSender::new(SnapshotSenderDeps {
         dir: folder(&dir, "from"),

@@ -36,7 +36,8 @@ pub fn all_files() -> Vec<File> {
     files
 }
 
-fn collect(folder: &str, files: &mut Vec<File>) {
+/// Adds the text files below a directory.
+pub fn collect(folder: &str, files: &mut Vec<File>) {
     let entries =
         fs::read_dir(root().join(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
     let mut names: Vec<_> =
@@ -53,7 +54,7 @@ fn collect(folder: &str, files: &mut Vec<File>) {
 }
 
 /// Adds a file if it exists and is text.
-fn read(path: &str, files: &mut Vec<File>) {
+pub fn read(path: &str, files: &mut Vec<File>) {
     if let Ok(text) = fs::read_to_string(root().join(path)) {
         files.push(File { path: path.to_owned(), text });
     }

@@ -8,6 +8,7 @@ mod import_cycles;
 mod modules;
 mod stale_entries;
 mod string_errors;
+mod versions;
 
 use std::fs;
 use std::path::Path;
@@ -46,7 +47,7 @@ const IMPORTS: [(&str, &str); 28] = [
     ("http", "memory types freshness command storage published wire startup actors service clock identity metrics audit_log telemetry tls config"),
     ("proxy", "memory types published http service clock metrics net systemd tls config"),
     ("node", "memory backup_target types freshness command storage published wire actors service http startup startup::network clock identity metrics audit_log telemetry net systemd tls config"),
-    ("setup", "command storage backup_target startup::network node clock identity unit_environment tls config"),
+    ("setup", "types command storage backup_target startup::network node clock identity unit_environment tls config"),
     ("cli", "*"),
     ("lib", "*"),
     ("main", "cli"),

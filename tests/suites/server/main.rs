@@ -18,6 +18,7 @@ mod operator_commands;
 mod proxy;
 mod proxy_recipes;
 mod released_data_dirs;
+mod releases;
 mod reload;
 mod restore_runbooks;
 mod revocation;

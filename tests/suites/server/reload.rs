@@ -339,7 +339,7 @@ fn a_stalled_watcher_has_its_own_depth_metric() {
     let depth = || -> u64 {
         let (page, series) =
             (member.get("/metrics"), r#"callboard_mailbox_watch_depth{mailbox="watch"} "#);
-        // The alerts and clients of 0.4.0 would take a slow watcher for overload.
+        // Alerts on the depth of all mailboxes would take a slow watcher for overload.
         assert!(!page.contains(r#"callboard_mailbox_depth{mailbox="watch"}"#));
         page.lines().find_map(|line| line.strip_prefix(series)).unwrap().parse().unwrap()
     };

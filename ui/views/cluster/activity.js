@@ -159,9 +159,9 @@ function watchersPanel({ watchers, total, behind, unavailable }) {
   );
 }
 
-/** Returns nothing if no watcher has a name, or if the member is older than 0.8.0. */
+/** Returns nothing if no watcher has a name. */
 function namedPanel(named) {
-  if (!named?.watchers.length) return null;
+  if (!named.watchers.length) return null;
   const rows = named.watchers.map((watcher) => [
     [
       displayText(watcher.name),

@@ -32,11 +32,8 @@ export const MAILBOXES = {
   dns: { holds: "DNS queries", whenFull: "queries get SERVFAIL" },
 };
 
-/** Returns the name of the counter of overflows. Members before 0.5.0 count only rejections. */
-export function overflowCounter(metrics) {
-  const name = "callboard_mailbox_overflows_total";
-  return metrics.has(name) ? name : "callboard_mailbox_rejected_total";
-}
+/** The counter of messages that a full mailbox has rejected or delayed. */
+export const OVERFLOWS = "callboard_mailbox_overflows_total";
 
 /** Returns the name of the gauge with the depth of a mailbox. */
 export function depthGauge(mailbox) {
@@ -50,8 +47,8 @@ export function mailboxesOf({ now, delta, seconds }) {
     depth: now.value(depthGauge(mailbox), { mailbox }),
     peak: now.value("callboard_mailbox_peak", { mailbox }),
     capacity,
-    overflows: now.value(overflowCounter(now), { mailbox }),
-    overflows_per_second: delta && delta.value(overflowCounter(now), { mailbox }) / seconds,
+    overflows: now.value(OVERFLOWS, { mailbox }),
+    overflows_per_second: delta && delta.value(OVERFLOWS, { mailbox }) / seconds,
     waited_seconds: delta?.quantile("callboard_mailbox_queue_seconds", 0.99, { mailbox }),
   }));
 }

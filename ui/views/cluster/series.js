@@ -9,7 +9,7 @@ import {
   formatRate,
   formatSize,
 } from "../../util/format.js";
-import { MAILBOXES, conditionOf, depthGauge, overflowCounter } from "./mailboxes.js";
+import { MAILBOXES, OVERFLOWS, conditionOf, depthGauge } from "./mailboxes.js";
 
 /** The request classes, which span all APIs, and what their latency covers. */
 const CLASSES = {
@@ -133,7 +133,7 @@ export function seriesOf(now) {
       },
       "p99 queue time": latency("callboard_mailbox_queue_seconds", selector),
       Overflows: {
-        ...rate([overflowCounter(now)], selector),
+        ...rate([OVERFLOWS], selector),
         levelOf: (perSecond) => levelOf({ overflows_per_second: perSecond }),
       },
     };

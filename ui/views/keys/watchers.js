@@ -42,7 +42,7 @@ async function poll({ key, isFolder }, signal, show) {
     await waitUntilVisible(signal);
     try {
       const report = await getJson(target, { signal });
-      const rejecting = report.named?.watchers.filter(({ state }) => state === "rejected") ?? [];
+      const rejecting = report.named.watchers.filter(({ state }) => state === "rejected");
       // The rejection matters more than its revision, which the user may be unable to read.
       const found = await finder?.find(rejecting, report.revision).catch(() => null);
       show(report, new Map(rejecting.map((watcher, at) => [watcher, found?.[at]])));

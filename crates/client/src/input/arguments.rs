@@ -3,11 +3,10 @@
 use std::{ffi::OsString, num::IntErrorKind, os::unix::ffi::OsStrExt as _};
 
 use bytes::Bytes;
-use callboard_common::go_values;
+use callboard_common::{go_values, quoting::go_quoted};
 
 use crate::{
     error::{CommandError, ExitStatus},
-    output::go_quoted,
     settings::Program,
 };
 
@@ -55,8 +54,9 @@ pub fn parse_number(text: &str, radix: u32) -> Result<i64, NumberError> {
 }
 
 /// Parses a hexadecimal lease ID. Tolerates a `0x` prefix and whitespace from copy and paste. With
-/// `accepts_decimal`, a number that is too large to be hexadecimal is read as decimal.
-pub fn parse_lease_id(text: &str, accepts_decimal: bool) -> Result<i64, CommandError> {
+/// `accepts_decimal`, a number that is too large to be hexadecimal is read as decimal. `name` is
+/// etcdctl's name for the argument in its error.
+pub fn parse_lease_id(name: &str, text: &str, accepts_decimal: bool) -> Result<i64, CommandError> {
     let digits = text.trim();
     let digits = digits.strip_prefix("0x").or(digits.strip_prefix("0X")).unwrap_or(digits);
     parse_number(digits, 16).or_else(|error| {
@@ -65,7 +65,7 @@ pub fn parse_lease_id(text: &str, accepts_decimal: bool) -> Result<i64, CommandE
                 "invalid lease ID {text:?}: expected a hexadecimal or decimal number\n\
                  `callboard lease list` prints all lease IDs"
             )),
-            ..CommandError::arguments(format!("bad lease ID ({error}), expecting ID in Hex"))
+            ..CommandError::arguments(format!("bad {name} ({error}), expecting ID in Hex"))
         })
     })
 }
@@ -125,9 +125,9 @@ mod tests {
     #[test]
     fn lease_ids_are_hexadecimal() {
         for text in ["694d5765fc71500b", " 0x694D5765FC71500B\r\n"] {
-            assert_eq!(parse_lease_id(text, false).unwrap(), 0x694d_5765_fc71_500b);
+            assert_eq!(parse_lease_id("lease ID", text, false).unwrap(), 0x694d_5765_fc71_500b);
         }
-        let rejected = parse_lease_id("lease", true).unwrap_err().message;
+        let rejected = parse_lease_id("lease ID", "lease", true).unwrap_err().message;
         assert_eq!(
             rejected,
             r#"bad lease ID (strconv.ParseInt: parsing "lease": invalid syntax), expecting ID in Hex"#

@@ -2,6 +2,8 @@
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
+use callboard_common::text::{self, DecodeError};
+
 use crate::{error::CommandError, rpc::client::Credentials, settings::Program};
 
 /// Returns the credentials from `--user`, which may be `NAME:PASSWORD`, and `--password`. Prompts
@@ -69,14 +71,15 @@ pub fn read_new(program: Program) -> Result<String, CommandError> {
 
 /// Reads a line, which may come from a file with a byte order mark or Windows line endings.
 fn read_line() -> Result<String, CommandError> {
-    let mut line = String::new();
-    let read = io::stdin().lock().read_line(&mut line);
+    let mut line = Vec::new();
+    let read = io::stdin().lock().read_until(b'\n', &mut line);
     read.map_err(|error| CommandError::io("cannot read the password", &error))?;
-    Ok(without_line_marks(&line).to_owned())
+    password_in(&line)
+        .map_err(|error| CommandError::io("cannot read the password", &io::Error::other(error)))
 }
 
-fn without_line_marks(line: &str) -> &str {
-    line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n'])
+fn password_in(line: &[u8]) -> Result<String, DecodeError> {
+    Ok(text::decode(line)?.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[cfg(test)]
@@ -86,7 +89,7 @@ mod tests {
     #[test]
     fn a_password_keeps_its_spaces() {
         for line in ["a b ", "a b \n", "a b \r\n", "\u{feff}a b \r\n"] {
-            assert_eq!(without_line_marks(line), "a b ");
+            assert_eq!(password_in(line.as_bytes()).unwrap(), "a b ");
         }
     }
 }

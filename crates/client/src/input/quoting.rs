@@ -1,4 +1,4 @@
-//! Splits interactive command lines into words as etcdctl does, and quotes words for the shell.
+//! Splits interactive command lines into words as etcdctl does.
 
 /// The text has an unterminated quote or an escape sequence that is invalid in Go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -102,16 +102,6 @@ fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// Quotes a word for the shell if that is necessary.
-pub fn shell_quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,11 +138,5 @@ mod tests {
         ] {
             assert_eq!(unquote(text), Err(InvalidQuotes), "{}", text.escape_ascii());
         }
-    }
-
-    #[test]
-    fn words_are_quoted_for_the_shell() {
-        assert_eq!(shell_quoted("n1=http://a:2380"), "n1=http://a:2380");
-        assert_eq!(shell_quoted("a b's"), r"'a b'\''s'");
     }
 }

@@ -6,10 +6,11 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::quoting::go_quoted;
 use similar::{ChangeTag, TextDiff, udiff::UnifiedHunkHeader};
 
 use crate::output::{
-    Output, Text, go_quoted,
+    Output, Text,
     json_format::{is_document, pretty_print},
 };
 

@@ -11,6 +11,7 @@ use std::{
     io::{self, IsTerminal as _, Write as _},
 };
 
+use callboard_common::quoting::{go_quoted, is_printable};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, presets};
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, Serializer};
@@ -309,40 +310,6 @@ pub fn shown(name: &[u8]) -> String {
     without_control_characters(name).replace('\n', "\\n").replace('\t', "\\t")
 }
 
-/// Quotes bytes like `%q` in the Go version that etcdctl 3.5 was built with.
-pub fn go_quoted(bytes: &[u8]) -> String {
-    let mut quoted = String::from("\"");
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '"' => quoted.push_str("\\\""),
-                '\\' => quoted.push_str("\\\\"),
-                '\x07' => quoted.push_str("\\a"),
-                '\x08' => quoted.push_str("\\b"),
-                '\x0c' => quoted.push_str("\\f"),
-                '\n' => quoted.push_str("\\n"),
-                '\r' => quoted.push_str("\\r"),
-                '\t' => quoted.push_str("\\t"),
-                '\x0b' => quoted.push_str("\\v"),
-                c if is_printable(c) => quoted.push(c),
-                c if c < ' ' => _ = write!(quoted, "\\x{:02x}", c as u32),
-                c if (c as u32) < 0x10000 => _ = write!(quoted, "\\u{:04x}", c as u32),
-                c => _ = write!(quoted, "\\U{:08x}", c as u32),
-            }
-        }
-        for byte in chunk.invalid() {
-            _ = write!(quoted, "\\x{byte:02x}");
-        }
-    }
-    quoted.push('"');
-    quoted
-}
-
-/// Whether a character is printable. Format characters, which can reorder text, are not.
-fn is_printable(c: char) -> bool {
-    c == '"' || c == '\'' || c == '\\' || c.escape_debug().len() == 1
-}
-
 /// Where and how results are printed.
 #[derive(Clone, Debug)]
 pub struct Output {
@@ -463,18 +430,6 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn bytes_are_quoted_as_in_go() {
-        for (bytes, quoted) in [
-            (&b"a b"[..], r#""a b""#),
-            (b"\"\\'", r#""\"\\'""#),
-            (b"\n\t\x00\x7f\xff", r#""\n\t\x00\u007f\xff""#),
-            ("é\u{202e}€".as_bytes(), r#""é\u202e€""#),
-        ] {
-            assert_eq!(go_quoted(bytes), quoted);
-        }
-    }
 
     #[test]
     fn json_is_escaped_as_in_go() {

@@ -2,7 +2,10 @@
 
 use std::{io, time::Duration};
 
-use callboard_common::tls::{is_plain_text, is_tls_error};
+use callboard_common::{
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    tls::{RejectionReason, TlsFailure, is_plain_text, is_tls_error},
+};
 
 use super::endpoints::lacks_port;
 
@@ -56,45 +59,64 @@ impl From<io::Error> for ConnectError {
     }
 }
 
-/// Substrings of causes, each with advice. The first match wins. Certificate errors and TLS alerts
-/// differ only in their text.
-const ADVICE: &[(&str, &str)] = &[
-    ("does not use TLS", "use an http:// endpoint"),
-    ("expects TLS", "use an https:// endpoint, and pass the server's CA with --cacert"),
-    ("tls: certificate required", "pass a client certificate with --cert and --key"),
-    ("tls: no application protocol", "a proxy in front of the server must support HTTP/2"),
-    ("remote error: tls:", "the server rejected the handshake; check --cert and --key"),
-    ("not valid for", "connect to a name or address that the certificate lists"),
-    ("chain expired", "renew the certificate, or check this machine's clock"),
-    ("not valid before", "check this machine's clock"),
-    ("was rejected", "pass the CA that signed the server's certificate with --cacert"),
-    ("TLS handshake failed", "check --cacert, --cert and --key"),
-    ("not speak HTTP/2", "use the client port; a proxy in front of it must support HTTP/2"),
-    (
-        "without responding",
-        "check that the endpoint's scheme (http or https) matches the server; if so, look for \
-         rejected connections with `callboard doctor`",
-    ),
-    ("failed to lookup address", "check the host name in --endpoints"),
-    ("HTTP status", "check the proxy, and the members behind it"),
-    ("may have been applied", "check whether it was before you repeat the command"),
-    ("no leader", "`callboard status` shows which members are down"),
-    ("respon", "the server is overloaded, paused or without a quorum; try `callboard status`"),
-];
-
-/// Returns what to do about a failure to reach `endpoint`.
-pub fn advice(endpoint: &str, cause: &str) -> &'static str {
-    match ADVICE.iter().find(|(text, _)| cause.contains(text)) {
-        Some((_, advice)) => advice,
-        None if lacks_port(endpoint) => "the endpoint has no port; members usually listen on 2379",
-        None => "check that the server is running, and that --endpoints is correct",
+impl From<&ConnectError> for EndpointFailure {
+    fn from(error: &ConnectError) -> EndpointFailure {
+        let kind = match error {
+            ConnectError::Network(cause) | ConnectError::Tls(cause) => {
+                EndpointFailureKind::of_io(cause)
+            }
+            ConnectError::ServerIsPlaintext => EndpointFailureKind::ServerIsPlaintext,
+            ConnectError::ServerExpectsTls => EndpointFailureKind::ServerExpectsTls,
+            ConnectError::NotHttp2 => EndpointFailureKind::NotHttp2,
+            ConnectError::Closed => EndpointFailureKind::Closed,
+            ConnectError::DialTimeout(_) => EndpointFailureKind::Unreachable,
+            ConnectError::Unresponsive => EndpointFailureKind::NoResponse,
+        };
+        kind.with_message(error)
     }
 }
 
-/// Whether the cause of a failed attempt is that the server has revoked the client's certificate, or
-/// does not allow its name. Expiry, a wrong clock and an unknown CA cause other alerts, except on
-/// servers that send `bad certificate` for everything.
-pub(super) fn is_certificate_rejection(cause: &str) -> bool {
-    let alert = cause.split_once("remote error: tls: ").map_or("", |(_, alert)| alert);
-    ["bad certificate", "revoked certificate", "access denied"].iter().any(|it| alert.contains(it))
+/// Returns what to do about a failure to reach `endpoint`.
+pub fn advice(endpoint: &str, kind: EndpointFailureKind) -> &'static str {
+    use EndpointFailureKind as Kind;
+    match kind {
+        Kind::UnknownHost => "check the host name in --endpoints",
+        Kind::Tls(failure) => tls_advice(failure),
+        Kind::ServerIsPlaintext => "use an http:// endpoint",
+        Kind::ServerExpectsTls => {
+            "use an https:// endpoint, and pass the server's CA with --cacert"
+        }
+        Kind::NotHttp2 => "use the client port; a proxy in front of it must support HTTP/2",
+        Kind::Closed => {
+            "check that the endpoint's scheme (http or https) matches the server; if so, look for \
+             rejected connections with `callboard doctor`"
+        }
+        Kind::Proxy => "check the proxy, and the members behind it",
+        Kind::NoResponse => {
+            "the server is overloaded, paused or without a quorum; try `callboard status`"
+        }
+        Kind::UnknownOutcome => "check whether it was before you repeat the command",
+        Kind::NoLeader => "`callboard status` shows which members are down",
+        _ if lacks_port(endpoint) => "the endpoint has no port; members usually listen on 2379",
+        _ => "check that the server is running, and that --endpoints is correct",
+    }
+}
+
+fn tls_advice(failure: TlsFailure) -> &'static str {
+    match failure {
+        TlsFailure::Rejected { reason, .. } => match reason {
+            RejectionReason::WrongHost => "connect to a name or address that the certificate lists",
+            RejectionReason::Expired => "renew the certificate, or check this machine's clock",
+            RejectionReason::NotYetValid => "check this machine's clock",
+            RejectionReason::UnknownIssuer | RejectionReason::Other => {
+                "pass the CA that signed the server's certificate with --cacert"
+            }
+        },
+        TlsFailure::CertificateRequired => "pass a client certificate with --cert and --key",
+        TlsFailure::NoApplicationProtocol => "a proxy in front of the server must support HTTP/2",
+        TlsFailure::AccessDenied | TlsFailure::OtherAlert => {
+            "the server rejected the handshake; check --cert and --key"
+        }
+        TlsFailure::Other => "check --cacert, --cert and --key",
+    }
 }

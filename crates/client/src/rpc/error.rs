@@ -1,11 +1,15 @@
 //! RPC errors, with the messages that etcdctl prints for them.
 
-use std::{fmt::Display, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
-use callboard_common::tls::TlsError;
+use callboard_common::{
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    error_messages::DEADLINE_EXCEEDED,
+    tls::TlsError,
+};
 use tonic::Code;
 
-use super::{connect_error::is_certificate_rejection, server_error::ServerErrorKind};
+use super::server_error::ServerErrorKind;
 
 /// Why an RPC failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -19,8 +23,8 @@ pub enum RpcError {
         code: Code,
         /// The server's message, like `etcdserver: requested lease not found`.
         message: String,
-        /// The user and the missing permission, if the server has explained a denial. etcd and
-        /// releases before 0.8.0 do not.
+        /// The user and the missing permission, if the server has explained a denial. etcd does
+        /// not.
         denial: Option<String>,
     },
     /// A server rejected the username or password.
@@ -32,18 +36,18 @@ pub enum RpcError {
         message: String,
     },
     /// No response arrived in time.
-    #[error("context deadline exceeded")]
+    #[error("{DEADLINE_EXCEEDED}")]
     Timeout {
         /// The endpoints that were tried, each with what went wrong.
-        attempts: Vec<(String, String)>,
+        attempts: Vec<(String, EndpointFailure)>,
         /// How long the command waited.
         after: Duration,
     },
     /// No endpoint could be reached, or the connection broke.
-    #[error("{}", attempts.last().map_or("no endpoints available", |(_, cause)| cause))]
+    #[error("{}", attempts.last().map_or("no endpoints available", |(_, cause)| &cause.message))]
     Unreachable {
         /// The endpoints that were tried, each with what went wrong.
-        attempts: Vec<(String, String)>,
+        attempts: Vec<(String, EndpointFailure)>,
     },
     /// The connection broke before the response to a write arrived. The write may have been
     /// applied.
@@ -92,6 +96,11 @@ impl From<ClientConfigError> for RpcError {
     }
 }
 
+/// Returns the failure of an endpoint that did not respond in time.
+pub(super) fn no_response() -> EndpointFailure {
+    EndpointFailureKind::NoResponse.with_message("no response")
+}
+
 /// Formats a rejection as etcdctl does: errors unknown to its client include their code.
 fn go_message(code: Code, message: &str) -> String {
     if message.starts_with("etcdserver: ") {
@@ -108,13 +117,13 @@ impl RpcError {
     }
 
     /// Creates the error for one endpoint that cannot be reached.
-    pub fn unreachable(endpoint: &str, cause: impl Display) -> RpcError {
-        RpcError::Unreachable { attempts: vec![(endpoint.to_owned(), cause.to_string())] }
+    pub fn unreachable(endpoint: &str, cause: EndpointFailure) -> RpcError {
+        RpcError::Unreachable { attempts: vec![(endpoint.to_owned(), cause)] }
     }
 
     /// Creates the error for one endpoint that did not respond in time.
     pub fn no_response(endpoint: &str, after: Duration) -> RpcError {
-        RpcError::Timeout { attempts: vec![(endpoint.to_owned(), "no response".to_owned())], after }
+        RpcError::Timeout { attempts: vec![(endpoint.to_owned(), no_response())], after }
     }
 
     /// Whether another endpoint, or the same one later, may accept the request. A write may already
@@ -158,7 +167,7 @@ impl RpcError {
     /// Returns `None` if the error is neither an outage nor a denial.
     pub fn kind(&self) -> Option<FailureKind> {
         if let RpcError::Timeout { attempts, .. } | RpcError::Unreachable { attempts } = self
-            && attempts.iter().any(|(_, cause)| is_certificate_rejection(cause))
+            && attempts.iter().any(|(_, cause)| cause.kind.is_access_denied())
         {
             return Some(FailureKind::Denial);
         }
@@ -175,7 +184,7 @@ impl RpcError {
     pub fn cause(&self) -> String {
         match self {
             RpcError::Timeout { attempts, .. } => {
-                attempts.last().map_or_else(|| self.to_string(), |(_, cause)| cause.clone())
+                attempts.last().map_or_else(|| self.to_string(), |(_, cause)| cause.to_string())
             }
             _ => self.to_string(),
         }

@@ -32,7 +32,7 @@ impl DialError {
             DialError::Invalid => RpcError::InvalidConfig(format!(
                 "invalid endpoint {endpoint:?}: expected a URL or host:port"
             )),
-            DialError::Connect(error) => RpcError::unreachable(endpoint, error),
+            DialError::Connect(error) => RpcError::unreachable(endpoint, error.into()),
         }
     }
 }

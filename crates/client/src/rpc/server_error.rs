@@ -1,6 +1,13 @@
 //! Classifies the errors that servers report. etcd's API has few status codes, so most errors can
 //! only be recognized by their text; no other file matches on those texts.
 
+use std::sync::LazyLock;
+
+use callboard_common::{
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    error_messages as messages,
+};
+
 /// A server error that at least one command handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerErrorKind {
@@ -66,41 +73,49 @@ pub enum ServerErrorKind {
     Unwritable,
 }
 
-/// Substrings of the messages, whose prefixes vary between etcd versions. The first match wins.
-const TEXTS: &[(&str, ServerErrorKind)] = &[
-    ("received message larger than max", ServerErrorKind::AboveReceiveLimit),
-    ("trying to send message larger than max", ServerErrorKind::AboveSendLimit),
-    ("already granted", ServerErrorKind::AlreadyGranted),
-    ("authentication is not enabled", ServerErrorKind::AuthNotEnabled),
-    ("required revision has been compacted", ServerErrorKind::Compacted),
-    ("corrupt cluster", ServerErrorKind::Corrupt),
-    ("key is not provided", ServerErrorKind::EmptyKey),
-    ("watcher range is empty", ServerErrorKind::EmptyWatchRange),
-    ("already exists", ServerErrorKind::Exists),
-    ("required revision is a future revision", ServerErrorKind::FutureRevision),
-    ("rpc not supported for learner", ServerErrorKind::Learner),
-    ("learner member which is in sync with leader", ServerErrorKind::LearnerBehind),
-    ("requested lease not found", ServerErrorKind::LeaseNotFound),
-    ("this member has not received any data", ServerErrorKind::NoData),
-    ("etcdserver: no leader", ServerErrorKind::NoLeader),
-    ("root user does not have root role", ServerErrorKind::NoRootRole),
-    ("root user does not exist", ServerErrorKind::NoRootUser),
-    ("database space exceeded", ServerErrorKind::NoSpace),
-    ("is not granted", ServerErrorKind::NotGranted),
-    ("can only promote a learner member", ServerErrorKind::NotLearner),
-    ("user name is empty", ServerErrorKind::NoUser),
-    ("invalid auth token", ServerErrorKind::OutdatedToken),
-    ("revision in header is old", ServerErrorKind::OutdatedToken),
-    ("revision of auth store is old", ServerErrorKind::OutdatedToken),
-    (" is not completely known at revision ", ServerErrorKind::PartlyKnown),
-    ("permission denied", ServerErrorKind::PermissionDenied),
-    ("request is too large", ServerErrorKind::RequestTooLarge),
-    ("too many learner members", ServerErrorKind::TooManyLearners),
-    ("too many operations in txn request", ServerErrorKind::TooManyOperations),
-    ("too many requests", ServerErrorKind::TooManyRequests),
-    ("etcdserver: unhealthy cluster", ServerErrorKind::UnhealthyCluster),
-    ("this member cannot write to its disk", ServerErrorKind::Unwritable),
-];
+/// Substrings of the messages. The first match wins. A literal is gRPC's text, one that only etcd
+/// sends, or the common part of several messages.
+static TEXTS: LazyLock<Vec<(&str, ServerErrorKind)>> = LazyLock::new(|| {
+    vec![
+        ("received message larger than max", ServerErrorKind::AboveReceiveLimit),
+        ("trying to send message larger than max", ServerErrorKind::AboveSendLimit),
+        ("already granted", ServerErrorKind::AlreadyGranted),
+        (unprefixed(messages::AUTH_NOT_ENABLED), ServerErrorKind::AuthNotEnabled),
+        (unprefixed(messages::COMPACTED), ServerErrorKind::Compacted),
+        (unprefixed(messages::CORRUPT), ServerErrorKind::Corrupt),
+        (unprefixed(messages::EMPTY_KEY), ServerErrorKind::EmptyKey),
+        (unprefixed(messages::EMPTY_WATCH_RANGE), ServerErrorKind::EmptyWatchRange),
+        ("already exists", ServerErrorKind::Exists),
+        (unprefixed(messages::FUTURE_REVISION), ServerErrorKind::FutureRevision),
+        (unprefixed(messages::NOT_SUPPORTED_FOR_LEARNER), ServerErrorKind::Learner),
+        (unprefixed(messages::LEARNER_NOT_READY), ServerErrorKind::LearnerBehind),
+        (unprefixed(messages::LEASE_NOT_FOUND), ServerErrorKind::LeaseNotFound),
+        (messages::NO_DATA, ServerErrorKind::NoData),
+        (messages::NO_LEADER, ServerErrorKind::NoLeader),
+        (messages::NO_ROOT_ROLE, ServerErrorKind::NoRootRole),
+        (messages::NO_ROOT_USER, ServerErrorKind::NoRootUser),
+        (unprefixed(messages::NO_SPACE), ServerErrorKind::NoSpace),
+        ("is not granted", ServerErrorKind::NotGranted),
+        (unprefixed(messages::MEMBER_NOT_LEARNER), ServerErrorKind::NotLearner),
+        (unprefixed(messages::USER_EMPTY), ServerErrorKind::NoUser),
+        (unprefixed(messages::INVALID_AUTH_TOKEN), ServerErrorKind::OutdatedToken),
+        ("revision in header is old", ServerErrorKind::OutdatedToken),
+        (unprefixed(messages::AUTH_OLD_REVISION), ServerErrorKind::OutdatedToken),
+        (messages::PARTLY_KNOWN, ServerErrorKind::PartlyKnown),
+        (unprefixed(messages::PERMISSION_DENIED), ServerErrorKind::PermissionDenied),
+        (unprefixed(messages::REQUEST_TOO_LARGE), ServerErrorKind::RequestTooLarge),
+        (unprefixed(messages::TOO_MANY_LEARNERS), ServerErrorKind::TooManyLearners),
+        (unprefixed(messages::TOO_MANY_OPERATIONS), ServerErrorKind::TooManyOperations),
+        (unprefixed(messages::TOO_MANY_REQUESTS), ServerErrorKind::TooManyRequests),
+        (messages::UNHEALTHY, ServerErrorKind::UnhealthyCluster),
+        (messages::UNWRITABLE, ServerErrorKind::Unwritable),
+    ]
+});
+
+/// Removes the prefixes of a message, which vary between etcd versions.
+fn unprefixed(message: &str) -> &str {
+    message.rsplit_once(": ").map_or(message, |(_, rest)| rest)
+}
 
 impl ServerErrorKind {
     /// Whether the request lacks a user or a permission.
@@ -114,11 +129,17 @@ impl ServerErrorKind {
     }
 }
 
+/// Converts the message of a member that cannot serve a request which another member may serve.
+pub fn endpoint_failure(message: &str) -> EndpointFailure {
+    match ServerErrorKind::parse(message) {
+        Some(ServerErrorKind::NoLeader) => EndpointFailureKind::NoLeader.with_message(message),
+        _ => EndpointFailure::other(message),
+    }
+}
+
 /// Whether a server's message means that a write may have been applied, or may be applied later.
 pub fn is_unknown_outcome(message: &str) -> bool {
-    ["etcdserver: request timed out", "etcdserver: server stopped"]
-        .iter()
-        .any(|text| message.contains(text))
+    [messages::TIMEOUT, messages::STOPPED].iter().any(|text| message.contains(text))
 }
 
 #[cfg(test)]

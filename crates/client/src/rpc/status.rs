@@ -2,7 +2,10 @@
 
 use std::{error::Error, iter::successors};
 
-use callboard_common::activity::DENIAL_METADATA;
+use callboard_common::{
+    activity::DENIAL_METADATA,
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+};
 use http::StatusCode;
 use tonic::{Code, Status};
 
@@ -16,15 +19,18 @@ const TRUNCATED: [&str; 3] =
 /// Converts the status of a failed request or stream.
 pub(super) fn classify(endpoint: &str, status: &Status) -> RpcError {
     let rejected = |code, message| RpcError::rejected(endpoint, code, message);
+    let proxy = |message: &str| {
+        RpcError::unreachable(endpoint, EndpointFailureKind::Proxy.with_message(message))
+    };
     if let Some(error) = sources(status).find_map(|error| error.downcast_ref::<NotGrpc>()) {
         return match error.0 {
             StatusCode::UNAUTHORIZED => rejected(Code::Unauthenticated, error.to_string()),
             StatusCode::FORBIDDEN => rejected(Code::PermissionDenied, error.to_string()),
             StatusCode::NOT_FOUND => rejected(Code::Unimplemented, error.to_string()),
             StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => {
-                RpcError::unreachable(endpoint, error)
+                proxy(&error.to_string())
             }
-            code if code.is_server_error() => RpcError::unreachable(endpoint, error),
+            code if code.is_server_error() => proxy(&error.to_string()),
             _ => rejected(Code::Unknown, error.to_string()),
         };
     }
@@ -32,7 +38,7 @@ pub(super) fn classify(endpoint: &str, status: &Status) -> RpcError {
         return RpcError::unreachable(endpoint, root_cause(source));
     }
     if TRUNCATED.iter().any(|text| status.message().starts_with(text)) {
-        return RpcError::unreachable(endpoint, "the response was cut off, possibly by a proxy");
+        return proxy("the response was cut off, possibly by a proxy");
     }
     let denial = status.metadata().get(DENIAL_METADATA).and_then(|text| text.to_str().ok());
     RpcError::Rejected {
@@ -48,9 +54,11 @@ pub(super) fn is_unsent(status: &Status) -> bool {
     sources(status).any(<dyn Error>::is::<tonic::ConnectError>)
 }
 
-/// Returns the message of the innermost error.
-pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    sources(error).last().unwrap_or(error).to_string()
+/// Returns the innermost error.
+pub(super) fn root_cause(error: &(dyn Error + 'static)) -> EndpointFailure {
+    let cause = sources(error).last().unwrap_or(error);
+    let kind = cause.downcast_ref().map_or(EndpointFailureKind::Other, EndpointFailureKind::of_io);
+    kind.with_message(cause)
 }
 
 fn sources<'a>(

@@ -10,11 +10,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::quoting::go_quoted;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::supervisor::{self, Program, STOP_TIMEOUT};
-use crate::{error::CommandError, output::go_quoted};
+use crate::error::CommandError;
 
 /// The maximum size of an environment variable on Linux, including its name.
 const VARIABLE_BYTES_MAX: usize = 128 * 1024 - 1;

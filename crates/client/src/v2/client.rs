@@ -9,14 +9,14 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::{
+    error_messages::DEADLINE_EXCEEDED,
     http1::{HttpClient, HttpError},
+    quoting::go_quoted,
     tls::{PeerAddress, is_plain_text, is_tls_error},
 };
 use futures_util::future::LocalBoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
-
-use crate::output::go_quoted;
 
 /// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
@@ -369,7 +369,7 @@ impl fmt::Display for EndpointError {
 impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ClientError::Deadline => f.write_str("context deadline exceeded"),
+            ClientError::Deadline => f.write_str(DEADLINE_EXCEEDED),
             ClientError::NoEndpoints => f.write_str("client: no endpoints available"),
             ClientError::Endpoint(error) => error.fmt(f),
             ClientError::Response(message) => f.write_str(message),

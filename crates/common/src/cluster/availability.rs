@@ -30,9 +30,6 @@ pub enum Unavailable {
 }
 
 impl Unavailable {
-    /// The metric whose label `reason` has the [name](Self::name) of a member's first reason.
-    pub const METRIC: &str = "callboard_unavailable";
-
     /// All reasons. A cause comes before its symptoms.
     pub const ALL: [Unavailable; 12] = [
         Self::Stopping,

@@ -2,6 +2,7 @@
 //! the leader reports that time, so the members that respond may not know it.
 
 use super::{ClusterState, MemberState, Role};
+use crate::metric_names;
 
 /// The last good backup, as far as the responding members know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,12 +21,12 @@ impl ClusterState {
         };
         // A time from a clock that is ahead must not keep the age at 0 once it is remembered.
         let last_success = |member| {
-            value(member, "callboard_backup_last_success_seconds").map(|time| time.min(self.time))
+            value(member, metric_names::BACKUP_LAST_SUCCESS_SECONDS).map(|time| time.min(self.time))
         };
         let members = || self.members.iter().filter(|member| member.role != Role::NotStarted);
         let has_all_metrics = members().all(|member| !member.metrics.is_empty());
         let is_enabled =
-            members().any(|member| value(member, "callboard_backup_enabled").is_some());
+            members().any(|member| value(member, metric_names::BACKUP_ENABLED).is_some());
         if !is_enabled && (has_all_metrics || self.earlier_backup.is_none()) {
             return None;
         }

@@ -7,12 +7,12 @@ use jiff::Timestamp;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{ClusterState, MemberState};
-use crate::tls::{Holder, Lifetime, SETUP_MEMBER_PREFIX, identity_of, pem};
+use crate::{
+    metric_names,
+    tls::{Holder, Lifetime, SETUP_MEMBER_PREFIX, identity_of, pem},
+};
 
 const SECONDS_A_DAY: f64 = 86_400.0;
-/// Releases before 0.7.0 report only the end of a certificate. This gives 14 days of warnings.
-const ASSUMED_LIFETIME_SECONDS: i64 = 56 * 86_400;
-const WARN_AFTER: &str = "callboard_tls_certificate_warn_after_seconds";
 
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,9 +31,11 @@ pub struct Certificate {
 }
 
 impl MemberState {
-    /// Whether `callboard setup` manages the member. Releases before 0.7.0 do not report this.
+    /// Whether `callboard setup` manages the member.
     pub fn is_from_setup(&self) -> bool {
-        self.metrics.labelled(WARN_AFTER, "source", "setup").is_some()
+        self.metrics
+            .labelled(metric_names::TLS_CERTIFICATE_WARN_AFTER_SECONDS, "source", "setup")
+            .is_some()
     }
 }
 
@@ -118,31 +120,26 @@ pub fn of_connection(member: &MemberState, chain: &[impl AsRef<[u8]>]) -> Option
 /// Returns the certificates that a member has loaded, and those of its clients that expire soon.
 pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
     let (name, metrics) = (member.label(), &member.metrics);
-    let loaded = metrics.by_label("callboard_tls_certificate_not_after_seconds", "of");
-    // Releases before 0.4.0 report 0 where there is no certificate.
-    let certificates = loaded.filter(|(_, time)| *time > 0.0).map(|(of, time)| {
+    let loaded = metrics
+        .by_labels(metric_names::TLS_CERTIFICATE_WARN_AFTER_SECONDS, ["of", "part", "source"]);
+    let certificates = loaded.filter_map(|([of, part, source], warn_after)| {
+        let not_after =
+            metrics.labelled(metric_names::TLS_CERTIFICATE_NOT_AFTER_SECONDS, "of", of)?;
         let place = match of {
             "client" => "client port",
             "peer" => "peer port",
             _ => "connections to peers",
         };
-        let not_after = time as i64;
-        let lifetime = Lifetime { not_after, not_before: not_after - ASSUMED_LIFETIME_SECONDS };
-        let mut certificate = Certificate::new(
-            format!("{place} of {name}"),
-            Some(name.clone()),
-            Holder::Member,
-            lifetime,
-        );
-        let mut details = metrics.by_labels(WARN_AFTER, ["of", "part", "source"]);
-        if let Some(([_, part, source], time)) = details.find(|([port, ..], _)| *port == of) {
-            certificate.warn_after = time as i64;
-            certificate.holder = Holder::of_port(of, part == "ca");
-            certificate.is_from_setup = Some(source == "setup");
-        }
-        certificate
+        Some(Certificate {
+            place: format!("{place} of {name}"),
+            member: Some(name.clone()),
+            not_after: not_after as i64,
+            warn_after: warn_after as i64,
+            holder: Holder::of_port(of, part == "ca"),
+            is_from_setup: Some(source == "setup"),
+        })
     });
-    let clients = metrics.by_label("callboard_tls_client_certificate_not_after_seconds", "user");
+    let clients = metrics.by_label(metric_names::TLS_CLIENT_CERTIFICATE_NOT_AFTER_SECONDS, "user");
     certificates.chain(clients.map(|(user, time)| of_application(user, time as i64))).collect()
 }
 
@@ -179,27 +176,20 @@ mod tests {
     use crate::cluster::Metrics;
 
     #[test]
-    fn an_expiry_of_zero_is_no_certificate() {
-        let metrics =
-            Metrics::parse("callboard_tls_certificate_not_after_seconds{of=\"peer\"} 0\n");
-        assert!(of_metrics(&MemberState { metrics, ..MemberState::default() }).is_empty());
-    }
-
-    #[test]
     fn a_certificate_is_listed_once_for_each_member() {
-        let member = |name: &str, text: &str| {
+        let member = |name: &str, expiries: &[(&str, f64)]| {
+            let samples = expiries.iter().map(|(of, time)| {
+                format!(
+                    "callboard_tls_certificate_not_after_seconds{{of=\"{of}\"}} {time}\n\
+                     callboard_tls_certificate_warn_after_seconds{{of=\"{of}\",part=\"certificate\",source=\"other\"}} 1"
+                )
+            });
             let mut member = MemberState { name: name.to_owned(), ..MemberState::default() };
-            member.add_metrics(Metrics::parse(text));
+            member.add_metrics(Metrics::parse(&samples.collect::<Vec<_>>().join("\n")));
             of_metrics(&member)
         };
-        let first = member(
-            "n1",
-            "callboard_tls_certificate_not_after_seconds{of=\"peer-calls\"} 1.8e+09\n\
-             callboard_tls_certificate_not_after_seconds{of=\"peer\"} 1.8e+09\n\
-             callboard_tls_certificate_not_after_seconds{of=\"client\"} 1.9e+09\n",
-        );
-        let second =
-            member("n2", "callboard_tls_certificate_not_after_seconds{of=\"client\"} 1.8e9\n");
+        let first = member("n1", &[("peer-calls", 1.8e9), ("peer", 1.8e9), ("client", 1.9e9)]);
+        let second = member("n2", &[("client", 1.8e9)]);
         let places: Vec<String> = sorted([first, second].concat())
             .into_iter()
             .map(|certificate| certificate.place)

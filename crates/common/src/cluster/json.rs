@@ -152,6 +152,7 @@ fn describe<'a>(state: &ClusterState, member: &'a MemberState) -> MemberJson<'a>
 
 impl EndpointJson<'_> {
     fn new(endpoint: &EndpointState) -> EndpointJson<'_> {
-        EndpointJson { url: &endpoint.url, error: endpoint.error.as_deref() }
+        let error = endpoint.error.as_ref().map(|error| error.message.as_str());
+        EndpointJson { url: &endpoint.url, error }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::metric_names;
+
 /// A member's metrics at one point in time, or the difference between two scrapes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Metrics(BTreeMap<String, Vec<Sample>>);
@@ -126,8 +128,8 @@ impl Metrics {
     /// its counters count from 0.
     #[must_use]
     pub fn since(&self, earlier: &Metrics) -> Metrics {
-        let has_restarted =
-            self.value("process_start_time_seconds") != earlier.value("process_start_time_seconds");
+        let has_restarted = self.value(metric_names::PROCESS_START_TIME_SECONDS)
+            != earlier.value(metric_names::PROCESS_START_TIME_SECONDS);
         let changes = self.0.iter().map(|(name, samples)| {
             let before = earlier.0.get(name).filter(|_| !has_restarted);
             let changes = samples.iter().enumerate().map(|(index, sample)| {
@@ -201,7 +203,7 @@ mod tests {
 a 2
 b{kind="x"} 1.5e+09
 b{kind="y, \"z\"\n}",other=""} 3 1700000000
-info{version="0.1.0"} 1
+info{version="1.2.3"} 1
 t_bucket{m="1",le="0.1"} 50
 t_bucket{m="1",le="0.2"} 100
 t_bucket{m="1",le="+Inf"} 100
@@ -217,7 +219,7 @@ broken{kind="x
         assert_eq!(metrics.value("a"), Some(2.0));
         assert_eq!(metrics.value("b"), Some(1_500_000_003.0));
         assert_eq!(metrics.labelled("b", "kind", "y, \"z\"\n}"), Some(3.0));
-        assert_eq!(metrics.info("info", "version"), Some("0.1.0"));
+        assert_eq!(metrics.info("info", "version"), Some("1.2.3"));
         assert_eq!(metrics.value("broken"), None);
         assert!(Metrics::parse("<html>not found</html>").is_empty());
     }

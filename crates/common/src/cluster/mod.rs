@@ -24,13 +24,16 @@ pub use metrics::Metrics;
 pub use replicas::format_lag;
 pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 
+use crate::{
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    metric_names,
+};
+
 /// The member IDs of the `CORRUPT` alarms with which `callboard migrate` blocks writes: during a
 /// cutover, after it, and after the migration. No member has them.
 pub const MIGRATION_ALARM_MEMBERS: [u64; 3] =
     [0x63_616c_6c62_6f60, 0x63_616c_6c62_6f61, 0x63_616c_6c62_6f62];
 
-/// The metric with the cluster version, and the latest one that the member supports.
-pub const CLUSTER_VERSION_METRIC: &str = "callboard_cluster_version_info";
 const UNKNOWN_BACKUP: &str =
     "age of the backup: no responding member reports it. Use `callboard backup list`";
 
@@ -97,7 +100,7 @@ pub struct MemberState {
     pub role: Role,
     /// The ID of the leader that the member follows.
     pub leader: Option<u64>,
-    /// The product and version, for example `callboard 0.1.0`.
+    /// The product and version, for example `etcd 3.5.1`.
     pub version: Option<String>,
     /// The database size in bytes.
     pub db_size: Option<u64>,
@@ -124,7 +127,7 @@ pub struct MemberState {
     pub clock: Option<ClockOffset>,
     /// The snapshot that the leader is sending to the member.
     pub snapshot: Option<SnapshotTransfer>,
-    /// Why the member cannot serve, in its own words. etcd and release 0.3.0 do not say.
+    /// Why the member cannot serve, in its own words. etcd does not say.
     pub unavailable: Option<Unavailable>,
 }
 
@@ -152,9 +155,21 @@ pub enum ProbeError {
     /// The peer port does not serve metrics.
     #[error("not served to other members")]
     NoMetricsOnPeerPort,
-    /// The request failed with this message from the transport or the member.
+    /// The request failed in the transport or on the member.
     #[error("{0}")]
-    Request(String),
+    Request(EndpointFailure),
+}
+
+impl From<ProbeError> for EndpointFailure {
+    fn from(error: ProbeError) -> EndpointFailure {
+        match error {
+            ProbeError::Request(failure) => failure,
+            ProbeError::Deadline | ProbeError::Timeout(_) => {
+                EndpointFailureKind::NoResponse.with_message(error)
+            }
+            error => EndpointFailure::other(error),
+        }
+    }
 }
 
 /// How a member's metrics have changed.
@@ -193,10 +208,10 @@ impl Role {
     fn from_metrics(metrics: &Metrics) -> Role {
         let is = |name| metrics.value(name).is_some_and(|value| value > 0.0);
         match () {
-            () if metrics.value("etcd_server_has_leader").is_none() => Role::Unknown,
-            () if !is("etcd_server_has_leader") => Role::NoLeader,
-            () if is("etcd_server_is_leader") => Role::Leader,
-            () if is("etcd_server_is_learner") => Role::Learner,
+            () if metrics.value(metric_names::ETCD_SERVER_HAS_LEADER).is_none() => Role::Unknown,
+            () if !is(metric_names::ETCD_SERVER_HAS_LEADER) => Role::NoLeader,
+            () if is(metric_names::ETCD_SERVER_IS_LEADER) => Role::Leader,
+            () if is(metric_names::ETCD_SERVER_IS_LEARNER) => Role::Learner,
             () => Role::Follower,
         }
     }
@@ -222,7 +237,7 @@ pub struct EndpointState {
     /// The address, as given by the member or the user.
     pub url: String,
     /// Why there was no response.
-    pub error: Option<String>,
+    pub error: Option<EndpointFailure>,
 }
 
 /// A server that has the same member ID as another one.
@@ -246,20 +261,11 @@ pub struct Alarm {
 }
 
 impl EndpointState {
-    /// The error for an endpoint that reaches a member of a different cluster.
-    pub const OTHER_CLUSTER: &str = "it belongs to a different cluster";
-    /// The error for an endpoint that reaches a second server with a member's ID.
-    pub const SEPARATE_STORE: &str = "it is a separate store with the same member ID";
-    /// The error for an endpoint that reaches a server that is not in the member list.
-    pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
-    /// The error for an endpoint whose member has joined, but has not heard from a leader.
-    pub const NO_DATA: &str = "it has not received any data";
-
     /// Whether no server responded at the endpoint.
     fn is_unreachable(&self) -> bool {
-        let responses =
-            [Self::OTHER_CLUSTER, Self::SEPARATE_STORE, Self::NOT_A_MEMBER, Self::NO_DATA];
-        self.error.as_deref().is_some_and(|error| !responses.contains(&error))
+        use EndpointFailureKind::{NoData, NotAMember, OtherCluster, SeparateStore};
+        let responses = [OtherCluster, SeparateStore, NotAMember, NoData];
+        self.error.as_ref().is_some_and(|error| !responses.contains(&error.kind))
     }
 
     /// Creates the state of an endpoint that has no known error.
@@ -269,11 +275,13 @@ impl EndpointState {
 }
 
 impl ClusterState {
-    /// Returns the cluster version of the most up-to-date member that reports one. etcd and releases
-    /// before 0.5.0 do not.
+    /// Returns the cluster version of the most up-to-date member that reports one. etcd does not.
     pub fn cluster_version(&self) -> Option<&str> {
         let reported = self.members.iter().filter_map(|member| {
-            Some((member.applied_index, member.metrics.info(CLUSTER_VERSION_METRIC, "version")?))
+            Some((
+                member.applied_index,
+                member.metrics.info(metric_names::CLUSTER_VERSION_INFO, "version")?,
+            ))
         });
         reported.max().map(|(_, version)| version)
     }
@@ -281,7 +289,8 @@ impl ClusterState {
     /// Returns the cluster version that every member supports, if the cluster is not at it yet.
     pub fn available_cluster_version(&self) -> Option<&str> {
         let members = self.members.iter().filter(|it| it.is_up() || !it.is_replica());
-        let mut supported = members.map(|it| it.metrics.info(CLUSTER_VERSION_METRIC, "latest"));
+        let mut supported =
+            members.map(|it| it.metrics.info(metric_names::CLUSTER_VERSION_INFO, "latest"));
         let latest = supported.next()??;
         (supported.all(|it| it == Some(latest)) && self.cluster_version()? != latest)
             .then_some(latest)
@@ -416,7 +425,9 @@ impl MemberState {
     /// Whether `peer` responds to this member, if its metrics say so.
     pub fn is_connected_to(&self, peer: &MemberState) -> Option<bool> {
         let id = format!("{:x}", peer.id);
-        self.metrics.labelled("etcd_network_active_peers", "Remote", &id).map(|value| value > 0.0)
+        self.metrics
+            .labelled(metric_names::ETCD_NETWORK_ACTIVE_PEERS, "Remote", &id)
+            .map(|value| value > 0.0)
     }
 
     /// Whether the member runs Callboard rather than etcd.
@@ -432,9 +443,9 @@ impl MemberState {
     }
 
     /// Returns why the member does not respond.
-    pub fn error(&self) -> Option<&str> {
+    pub fn error(&self) -> Option<&EndpointFailure> {
         let endpoint = self.endpoints.first().filter(|_| !self.is_up())?;
-        endpoint.error.as_deref()
+        endpoint.error.as_ref()
     }
 
     /// Returns the fraction of the quota in use, from 0 to 1.
@@ -444,21 +455,21 @@ impl MemberState {
 
     /// Returns the memory limit, if the member reports one.
     pub fn memory(&self) -> Option<u64> {
-        Some(self.metrics.value("callboard_memory_limit_bytes")? as u64).filter(|&bytes| bytes > 0)
+        Some(self.metrics.value(metric_names::MEMORY_LIMIT_BYTES)? as u64)
+            .filter(|&bytes| bytes > 0)
     }
 
     /// Returns the fraction of the capacity in use.
     pub fn capacity_used(&self) -> Option<f64> {
-        let capacity = self.metrics.value("callboard_memory_capacity_bytes").filter(|&it| it > 0.0);
-        let reported = self.metrics.value("callboard_memory_data_bytes").zip(capacity);
+        let capacity =
+            self.metrics.value(metric_names::MEMORY_CAPACITY_BYTES).filter(|&it| it > 0.0);
+        let reported = self.metrics.value(metric_names::MEMORY_DATA_BYTES).zip(capacity);
         reported.map(|(data, capacity)| data / capacity).or_else(|| self.memory_used())
     }
 
-    /// Returns the fraction in use of what fits without swapping or throttling. Releases before 0.5.0
-    /// report only the store's size.
+    /// Returns the fraction in use of what fits without swapping or throttling.
     pub fn memory_used(&self) -> Option<f64> {
-        let size = self.db_size.map(|bytes| bytes as f64);
-        let data = self.metrics.value("callboard_memory_data_bytes").or(size)?;
+        let data = self.metrics.value(metric_names::MEMORY_DATA_BYTES)?;
         Some(data / crate::capacity::capacity(self.memory()?) as f64)
     }
 
@@ -474,13 +485,15 @@ impl MemberState {
             self.role = Role::from_metrics(&metrics);
         }
         let whole = |name| value(name).map(|value| value as u64);
-        self.db_size = self.db_size.or(whole("etcd_mvcc_db_total_size_in_bytes"));
+        self.db_size = self.db_size.or(whole(metric_names::ETCD_MVCC_DB_TOTAL_SIZE_IN_BYTES));
         self.db_size_in_use =
-            self.db_size_in_use.or(whole("etcd_mvcc_db_total_size_in_use_in_bytes"));
-        self.quota = self.quota.or(whole("etcd_server_quota_backend_bytes"));
-        self.commit_index = self.commit_index.or(whole("etcd_server_proposals_committed_total"));
-        self.applied_index = self.applied_index.or(whole("etcd_server_proposals_applied_total"));
-        let reason = metrics.info(Unavailable::METRIC, "reason");
+            self.db_size_in_use.or(whole(metric_names::ETCD_MVCC_DB_TOTAL_SIZE_IN_USE_IN_BYTES));
+        self.quota = self.quota.or(whole(metric_names::ETCD_SERVER_QUOTA_BACKEND_BYTES));
+        self.commit_index =
+            self.commit_index.or(whole(metric_names::ETCD_SERVER_PROPOSALS_COMMITTED_TOTAL));
+        self.applied_index =
+            self.applied_index.or(whole(metric_names::ETCD_SERVER_PROPOSALS_APPLIED_TOTAL));
+        let reason = metrics.info(metric_names::UNAVAILABLE, "reason");
         self.unavailable = reason.and_then(Unavailable::from_name);
         self.metrics = metrics;
     }

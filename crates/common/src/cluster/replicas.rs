@@ -1,12 +1,7 @@
 //! The lag of replicas in time, as they and the leader report it.
 
 use super::{ClusterState, MemberState, Role};
-use crate::replica::is_replica;
-
-/// The metric in which the leader reports the lag of each replica.
-const REPLICA_LAG_METRIC: &str = "callboard_replica_lag_seconds";
-/// The metric in which a replica reports the age of its data.
-const REPLICA_AGE_METRIC: &str = "callboard_replica_data_age_seconds";
+use crate::{metric_names, replica::is_replica};
 
 impl MemberState {
     /// Whether the member is a learner that is never promoted, and serves clients.
@@ -21,8 +16,9 @@ impl ClusterState {
     pub fn replica_lag(&self, replica: &MemberState) -> Option<f64> {
         let id = format!("{:x}", replica.id);
         let leaders = self.members.iter().filter(|member| member.role == Role::Leader);
-        let lags = leaders.filter_map(|it| it.metrics.labelled(REPLICA_LAG_METRIC, "Remote", &id));
-        let lags = lags.chain(replica.metrics.value(REPLICA_AGE_METRIC));
+        let lags = leaders
+            .filter_map(|it| it.metrics.labelled(metric_names::REPLICA_LAG_SECONDS, "Remote", &id));
+        let lags = lags.chain(replica.metrics.value(metric_names::REPLICA_DATA_AGE_SECONDS));
         lags.filter(|seconds| seconds.is_finite()).reduce(f64::min)
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::Metrics;
-use crate::sizes::format_size;
+use crate::{metric_names, sizes::format_size};
 
 /// A snapshot transfer to one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +31,9 @@ impl SnapshotTransfer {
     pub(super) fn from_metrics(leader: &Metrics, member_id: u64) -> Option<SnapshotTransfer> {
         let id = format!("{member_id:x}");
         let gauge = |name| leader.labelled(name, "To", &id).map(|bytes| bytes as u64);
-        let size_bytes = gauge("callboard_peer_snapshot_size_bytes")?;
+        let size_bytes = gauge(metric_names::PEER_SNAPSHOT_SIZE_BYTES)?;
         // The two gauges are not read atomically.
-        let sent_bytes = gauge("callboard_peer_snapshot_sent_bytes").unwrap_or(0).min(size_bytes);
+        let sent_bytes = gauge(metric_names::PEER_SNAPSHOT_SENT_BYTES).unwrap_or(0).min(size_bytes);
         Some(SnapshotTransfer { size_bytes, sent_bytes })
     }
 

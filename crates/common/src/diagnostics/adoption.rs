@@ -3,6 +3,7 @@
 use super::{Problem, Severity, names};
 use crate::{
     cluster::{ClusterState, MemberState},
+    metric_names,
     sizes::format_size,
 };
 
@@ -38,9 +39,11 @@ pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
 pub fn missing_backup(state: &ClusterState) -> Vec<Problem> {
     let is_reported =
         |name| state.members.iter().any(|member| member.metrics.value(name) > Some(0.0));
-    if !is_reported("callboard_cluster_adopted")
-        || is_reported("callboard_backup_enabled")
-        || is_reported("etcd_disk_backend_snapshot_duration_seconds_count")
+    if !is_reported(metric_names::CLUSTER_ADOPTED)
+        || is_reported(metric_names::BACKUP_ENABLED)
+        || is_reported(&metric_names::count_of(
+            metric_names::ETCD_DISK_BACKEND_SNAPSHOT_DURATION_SECONDS,
+        ))
     {
         return Vec::new();
     }
@@ -57,7 +60,7 @@ pub fn missing_backup(state: &ClusterState) -> Vec<Problem> {
 pub fn kept_etcd_files(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {
         let bytes =
-            member.metrics.value("callboard_disk_kept_etcd_bytes").filter(|it| *it > 0.0)?;
+            member.metrics.value(metric_names::DISK_KEPT_ETCD_BYTES).filter(|it| *it > 0.0)?;
         let message =
             format!("{} keeps {} of etcd's files", member.label(), format_size(bytes as u64));
         Some(Problem::new(Severity::Advice, "etcd-files", message).because(
@@ -71,7 +74,7 @@ pub fn kept_etcd_files(state: &ClusterState) -> Vec<Problem> {
 /// The same for the files that rejoins have moved aside. Each rejoin adds a copy of the data.
 pub fn kept_corrupt_files(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {
-        let bytes = member.metrics.value("callboard_disk_kept_corrupt_bytes").filter(|it| *it > 0.0)?;
+        let bytes = member.metrics.value(metric_names::DISK_KEPT_CORRUPT_BYTES).filter(|it| *it > 0.0)?;
         let size = format_size(bytes as u64);
         let message = format!("{} keeps {size} of files from before it rejoined", member.label());
         Some(Problem::new(Severity::Advice, "corrupt-files", message).because(
@@ -124,7 +127,7 @@ mod tests {
         }
         stop(&mut state.members[2]);
         disconnect(&mut state, 2);
-        state.members[2].endpoints[0].error = Some(ProbeError::Deadline.to_string());
+        state.members[2].endpoints[0].error = Some(ProbeError::Deadline.into());
         assert!(find(&state)[0].explanation.contains("switched to Callboard"));
         assert_eq!(
             described(&state),

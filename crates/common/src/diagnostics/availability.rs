@@ -1,7 +1,10 @@
 //! Reports why members cannot serve, as they themselves say.
 
 use super::{Problem, Severity, names, outdated_release};
-use crate::cluster::{ClusterState, MemberState, Role, Unavailable};
+use crate::{
+    cluster::{ClusterState, MemberState, Role, Unavailable},
+    metric_names,
+};
 
 /// Returns the reason that a member gives, unless another check has more to say about it.
 fn stated_reason(state: &ClusterState, member: &MemberState) -> Option<Unavailable> {
@@ -16,7 +19,7 @@ fn stated_reason(state: &ClusterState, member: &MemberState) -> Option<Unavailab
         Unavailable::Corrupt | Unavailable::DifferentHistory => false,
         Unavailable::NoLeader => !member.is_up(),
         Unavailable::DiskUnwritable => {
-            !is_set("callboard_disk_full") && !is_set("callboard_disk_detached")
+            !is_set(metric_names::DISK_FULL) && !is_set(metric_names::DISK_DETACHED)
         }
         Unavailable::NoData | Unavailable::CatchingUp
             if outdated_release::required(state, member).is_some() =>

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::{Problem, Severity, names, options, potential_leaders, storage};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 const LOG_FILTER: &str = "--grep backup -n 20";
 
@@ -75,7 +78,7 @@ fn reported(
     explanation: &str,
 ) -> Option<Problem> {
     let has_problem = |member: &&MemberState| {
-        member.metrics.labelled("callboard_backup_problem", "reason", reason) > Some(0.0)
+        member.metrics.labelled(metric_names::BACKUP_PROBLEM, "reason", reason) > Some(0.0)
     };
     let members: Vec<&MemberState> = potential_leaders(state).filter(has_problem).collect();
     let problem = Problem::new(severity, "backup", format!("{message} {}", names(&members)));
@@ -97,22 +100,15 @@ fn lag(state: &ClusterState) -> Option<Problem> {
         "the leader's backup is missing from the destination of",
         "A leader change would split the backup. backup-to must be the same storage on all members, not a path that is local to each",
     );
-    // A leader of version 0.1.0 reports only the lag.
-    let mut long_lags = storage::backup(state);
-    let has_lag = |leader: &MemberState| {
-        leader.metrics.value("callboard_backup_lag_seconds") > Some(storage::BACKUP_LAG_MAX)
-    };
-    if lagging.is_none() && !state.leader().is_some_and(has_lag) {
-        return not_shared.or(long_lags.pop());
-    }
-    long_lags.pop().or(lagging)
+    let long_lag = storage::backup(state).pop();
+    if lagging.is_some() { long_lag.or(lagging) } else { not_shared.or(long_lag) }
 }
 
 fn different_keys(state: &ClusterState) -> Option<Problem> {
     const WHY: &str = "Each leader change starts a new full backup, and a restore needs the key of the last leader. Use the same backup-key-file on all members";
     let mut by_key: BTreeMap<&str, Vec<&MemberState>> = BTreeMap::new();
     for member in potential_leaders(state) {
-        if let Some(id) = member.metrics.info("callboard_backup_key_info", "key_id") {
+        if let Some(id) = member.metrics.info(metric_names::BACKUP_KEY_INFO, "key_id") {
             by_key.entry(id).or_default().push(member);
         }
     }
@@ -130,7 +126,7 @@ fn different_keys(state: &ClusterState) -> Option<Problem> {
 /// If any member has a backup destination, all should.
 fn unconfigured(state: &ClusterState) -> Option<Problem> {
     let with = |is_enabled: bool| -> Vec<&MemberState> {
-        let setting = |member: &MemberState| member.metrics.value("callboard_backup_enabled");
+        let setting = |member: &MemberState| member.metrics.value(metric_names::BACKUP_ENABLED);
         potential_leaders(state)
             .filter(|member| setting(member).map(|value| value > 0.0) == Some(is_enabled))
             .collect()

@@ -1,11 +1,14 @@
 //! Detects members whose configuration file has become invalid.
 
 use super::{Problem, Severity, options};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 pub fn check(state: &ClusterState) -> Vec<Problem> {
     let is_invalid =
-        |member: &&MemberState| member.metrics.value("callboard_config_file_invalid") > Some(0.0);
+        |member: &&MemberState| member.metrics.value(metric_names::CONFIG_FILE_INVALID) > Some(0.0);
     let problems = state.members.iter().filter(is_invalid).map(|member| {
         let message = format!("the configuration file of {} is invalid", member.label());
         Problem::new(Severity::Warning, "invalid-configuration", message)

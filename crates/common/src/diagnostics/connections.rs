@@ -1,100 +1,91 @@
 //! Explains why a server does not respond and how to fix it.
 
 use super::{Problem, RepairStep, Severity};
-use crate::cluster::EndpointState;
-use crate::tls::SETUP_MEMBER_PREFIX;
+use crate::{
+    cluster::EndpointState,
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    tls::{RejectionReason, TlsFailure},
+};
 
 /// The remedy for a connection error.
 pub struct Remedy {
-    /// A substring of the error message.
-    error: &'static str,
     explanation: &'static str,
     command: &'static str,
 }
 
-/// Any other error means that the server is down or the network is unreachable.
-const REMEDIES: [Remedy; 8] = [
-    Remedy {
-        error: EndpointState::NO_DATA,
-        explanation: "The cluster has no leader, or the leader cannot reach this member's peer URL",
-        command: "status --endpoints ANOTHER-MEMBER",
-    },
-    Remedy {
-        error: " expired at ",
-        explanation: "Renew the server's certificate. DIR is the CA directory",
-        command: "cert member --dir DIR --name NAME --host ADDRESS --force",
-    },
-    Remedy {
-        error: "certificate required",
-        explanation: "The server requires a client certificate",
-        command: "status --cert FILE --key FILE",
-    },
-    Remedy {
-        error: "remote error: tls: ",
-        explanation: "The server rejected this client's certificate. See the server log for the reason",
-        command: "status --cert FILE --key FILE",
-    },
-    Remedy {
-        error: "the issuer is not trusted",
-        explanation: "Specify the CA that signed the server's certificate",
-        command: "status --cacert FILE",
-    },
-    Remedy {
-        error: "InvalidContentType",
-        explanation: "The server does not use TLS",
-        command: "status --endpoints http://ADDRESS:2379",
-    },
-    Remedy {
-        error: "frame with invalid size",
-        explanation: "The server uses TLS, or is not a member",
-        command: "status --endpoints https://ADDRESS:2379",
-    },
-    Remedy {
-        error: " was rejected: ",
-        explanation: "The server needs a different certificate. DIR is the CA directory",
-        command: "cert member --dir DIR --name NAME --host ADDRESS --force",
-    },
-];
-
-/// The remedies that take precedence if the rejected certificate is from `callboard setup`.
-const SETUP_REMEDIES: [Remedy; 3] = [
-    Remedy {
-        error: " expired at ",
-        explanation: "Renew the members' certificates from the workstation. If the CA has expired, \
-                      run `callboard setup replace-ca client` instead",
-        command: "setup apply",
-    },
-    Remedy {
-        error: "not valid for ",
-        explanation: "On the workstation, first add the name to `names = [...]` in cluster.toml",
-        command: "setup apply",
-    },
-    Remedy {
-        error: " was rejected: ",
-        explanation: "Specify the cluster's current CA, and check this machine's clock. If the member \
-                      has outdated files, run `callboard setup apply` on the workstation",
-        command: "status --cacert FILE",
-    },
-];
-
-/// Returns the remedy for an error, unless the error means that the server is down.
-pub fn remedy(error: &str) -> Option<&'static Remedy> {
-    let is_from_setup = error.contains(&format!("certificate \"CN={SETUP_MEMBER_PREFIX}"));
-    SETUP_REMEDIES
-        .iter()
-        .filter(|_| is_from_setup)
-        .chain(&REMEDIES)
-        .find(|remedy| error.contains(remedy.error))
+/// Returns the remedy for a failure, unless the server is down or the network is unreachable.
+pub fn remedy(failure: &EndpointFailure) -> Option<Remedy> {
+    let (explanation, command) = match failure.kind {
+        EndpointFailureKind::NoData => (
+            "The cluster has no leader, or the leader cannot reach this member's peer URL",
+            "status --endpoints ANOTHER-MEMBER",
+        ),
+        EndpointFailureKind::ServerIsPlaintext => {
+            ("The server does not use TLS", "status --endpoints http://ADDRESS:2379")
+        }
+        EndpointFailureKind::ServerExpectsTls | EndpointFailureKind::NotHttp2 => {
+            ("The server uses TLS, or is not a member", "status --endpoints https://ADDRESS:2379")
+        }
+        EndpointFailureKind::Tls(TlsFailure::Rejected { reason, is_from_setup }) => {
+            return Some(rejection_remedy(reason, is_from_setup));
+        }
+        EndpointFailureKind::Tls(TlsFailure::CertificateRequired) => {
+            ("The server requires a client certificate", "status --cert FILE --key FILE")
+        }
+        EndpointFailureKind::Tls(
+            TlsFailure::AccessDenied | TlsFailure::NoApplicationProtocol | TlsFailure::OtherAlert,
+        ) => (
+            "The server rejected this client's certificate. See the server log for the reason",
+            "status --cert FILE --key FILE",
+        ),
+        _ => return None,
+    };
+    Some(Remedy { explanation, command })
 }
 
-/// Parts of the errors at a URL that may well work with other certificates. A certificate that lacks
-/// the URL's host is not among them.
-const CERTIFICATE_ERRORS: [&str; 4] =
-    ["the issuer is not trusted", "certificate required", "remote error: tls: ", " expired at "];
+/// Returns the remedy for a server's certificate that this client has rejected.
+fn rejection_remedy(reason: RejectionReason, is_from_setup: bool) -> Remedy {
+    const NEW_CERTIFICATE: &str = "cert member --dir DIR --name NAME --host ADDRESS --force";
+    let (explanation, command) = match (reason, is_from_setup) {
+        (RejectionReason::Expired, true) => (
+            "Renew the members' certificates from the workstation. If the CA has expired, run \
+             `callboard setup replace-ca client` instead",
+            "setup apply",
+        ),
+        (RejectionReason::WrongHost, true) => (
+            "On the workstation, first add the name to `names = [...]` in cluster.toml",
+            "setup apply",
+        ),
+        (_, true) => (
+            "Specify the cluster's current CA, and check this machine's clock. If the member has \
+             outdated files, run `callboard setup apply` on the workstation",
+            "status --cacert FILE",
+        ),
+        (RejectionReason::Expired, false) => {
+            ("Renew the server's certificate. DIR is the CA directory", NEW_CERTIFICATE)
+        }
+        (RejectionReason::UnknownIssuer, false) => {
+            ("Specify the CA that signed the server's certificate", "status --cacert FILE")
+        }
+        (_, false) => {
+            ("The server needs a different certificate. DIR is the CA directory", NEW_CERTIFICATE)
+        }
+    };
+    Remedy { explanation, command }
+}
 
-/// Returns the remedy for an error that says nothing against the URL.
-pub fn certificate_remedy(error: &str) -> Option<&'static Remedy> {
-    remedy(error).filter(|_| CERTIFICATE_ERRORS.iter().any(|text| error.contains(text)))
+/// Returns the remedy for a failure at a URL that may well work with other certificates. A
+/// certificate that lacks the URL's host is not such a failure.
+pub fn certificate_remedy(failure: &EndpointFailure) -> Option<Remedy> {
+    match failure.kind {
+        EndpointFailureKind::Tls(TlsFailure::Rejected { reason, .. })
+            if !matches!(reason, RejectionReason::Expired | RejectionReason::UnknownIssuer) =>
+        {
+            None
+        }
+        EndpointFailureKind::Tls(_) => remedy(failure),
+        _ => None,
+    }
 }
 
 impl Remedy {
@@ -111,9 +102,6 @@ impl Remedy {
 pub const READ_LOG_FIRST: &str = "Read the log before a restart: if it repeats \"cannot apply a log \
     entry\", follow \"An entry crashes every member\" in troubleshooting.md instead";
 
-/// Parts of the errors that do not show whether a server is down.
-const SILENCES: [&str; 4] = ["timed out", " within ", "unreachable", "No route"];
-
 /// Returns the problem to report when none of the user's endpoints responds.
 pub fn no_member(endpoints: &[EndpointState]) -> Problem {
     let causes = endpoints.iter().map(|EndpointState { url, error }| match error {
@@ -122,10 +110,15 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
     });
     let causes = causes.collect::<Vec<_>>().join("; ");
     let problem =
-        Problem::new(Severity::Error, "majority", format!("no member is responding: {causes}"));
-    match remedy(&causes) {
+        Problem::new(Severity::Error, "majority", format!("no member is responding: {causes}"))
+            .caused_by(endpoints.last().and_then(|endpoint| endpoint.error.as_ref()));
+    let failures = || endpoints.iter().filter_map(|endpoint| endpoint.error.as_ref());
+    let has = |kind| failures().any(|failure| failure.kind == kind);
+    // Silence does not show whether a server is down.
+    let is_silent = has(EndpointFailureKind::Unreachable) || has(EndpointFailureKind::NoResponse);
+    match failures().find_map(remedy) {
         Some(remedy) => remedy.add_to(problem, ""),
-        None if SILENCES.iter().any(|text| causes.contains(text)) && !causes.contains("refused") => problem
+        None if is_silent && !has(EndpointFailureKind::Refused) => problem
             .because(
                 "Check the network and --endpoints. A member that is starting or waiting for its \
                  peers keeps its clients waiting too, and its log says why. At a site that may be cut \
@@ -145,16 +138,39 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{find, tests::cluster};
-    use crate::cluster::{EndpointState, Role};
+    use super::{
+        super::{find, tests::cluster},
+        *,
+    };
+    use crate::cluster::Role;
+
+    #[test]
+    fn the_advice_depends_on_the_kinds_and_not_on_the_messages() {
+        use EndpointFailureKind::{NoResponse, Refused, ServerExpectsTls, ServerIsPlaintext};
+        for (kinds, advice) in [
+            (&[Refused, ServerIsPlaintext][..], "The server does not use TLS"),
+            (&[ServerExpectsTls], "The server uses TLS"),
+            (&[NoResponse], "Check the network"),
+            (&[NoResponse, Refused], "Check that a server is running"),
+        ] {
+            let endpoints = kinds.iter().map(|kind| EndpointState {
+                url: "refused.example:2379".to_owned(),
+                error: Some(kind.with_message("certificate required")),
+            });
+            let explanation = no_member(&endpoints.collect::<Vec<_>>()).explanation;
+            assert!(explanation.starts_with(advice), "{kinds:?}: {explanation}");
+        }
+    }
 
     #[test]
     fn a_url_is_not_blamed_for_certificates_that_the_command_lacks() {
-        for (error, advice) in [
-            ("the certificate was rejected: the issuer is not trusted", "--cacert"),
-            ("remote error: tls: certificate required", "--cert FILE"),
-            ("the certificate was rejected: not valid for 10.0.0.9", "advertise-client-urls"),
-            ("Connection refused", "advertise-client-urls"),
+        let tls = EndpointFailureKind::Tls;
+        let rejected = |reason| tls(TlsFailure::Rejected { reason, is_from_setup: false });
+        for (kind, advice) in [
+            (rejected(RejectionReason::UnknownIssuer), "--cacert"),
+            (tls(TlsFailure::CertificateRequired), "--cert FILE"),
+            (rejected(RejectionReason::WrongHost), "advertise-client-urls"),
+            (EndpointFailureKind::Refused, "advertise-client-urls"),
         ] {
             for has_other_url in [true, false] {
                 let mut state = cluster(&[]);
@@ -163,10 +179,12 @@ mod tests {
                     member.role = Role::Down;
                     member.endpoints.clear();
                 }
-                member.endpoints.push(EndpointState { url, error: Some(error.to_owned()) });
+                member
+                    .endpoints
+                    .push(EndpointState { url, error: Some(kind.with_message("failed")) });
                 let problems = find(&state);
                 let found = problems.iter().find(|problem| problem.check == "advertised-address");
-                let steps = format!("{:?}", found.expect(error).steps);
+                let steps = format!("{:?}", found.expect(advice).steps);
                 let steps = steps.to_lowercase().replace('_', "-");
                 assert!(steps.contains(&advice.to_lowercase()), "{steps}");
                 assert_eq!(steps.contains("advertise"), advice.contains("advertise"), "{steps}");

@@ -49,7 +49,7 @@ const METRICS: &[Row<&str>] = &[
         r#"callboard_orphaned_replica{Remote="1",name="r",peer_urls=""} 1"#,
     ),
     ("memory", FAULT, "callboard_memory_limit_bytes 536870912\ncallboard_memory_data_bytes 4e8"),
-    ("memory", ADVICE, "callboard_memory_limit_bytes 536870912"),
+    ("memory", ADVICE, "callboard_memory_limit_bytes 536870912\ncallboard_memory_data_bytes 1e6"),
     ("quota", VOTER_FAULT, "etcd_mvcc_db_total_size_in_bytes 2e9"),
     ("compaction", FAULT, "etcd_debugging_mvcc_current_revision 200000"),
     ("history-shortened", ADVICE, "callboard_mvcc_history_shortened 1"),
@@ -96,14 +96,19 @@ const METRICS: &[Row<&str>] = &[
         r#"callboard_tls_client_certificate_not_after_seconds{user=""} 1.798e9"#,
     ),
     ("certificate", WARNING, r#"callboard_tls_client_certificate_not_after_seconds{user="web"} 1"#),
-    ("certificate", FAULT, r#"callboard_tls_certificate_not_after_seconds{of="peer"} 1.798e9"#),
+    (
+        "certificate",
+        FAULT,
+        "callboard_tls_certificate_not_after_seconds{of=\"peer\"} 1.798e9\n\
+         callboard_tls_certificate_warn_after_seconds{of=\"peer\",part=\"certificate\",source=\"other\"} 1",
+    ),
     (
         "certificate",
         WARNING,
         "callboard_tls_certificate_not_after_seconds{of=\"peer\"} 1.8e9\n\
          callboard_tls_certificate_warn_after_seconds{of=\"peer\",part=\"ca\",source=\"setup\"} 1",
     ),
-    ("refused-certificate", FAULT, "callboard_tls_reload_failures_total 1"),
+    ("refused-certificate", FAULT, "callboard_tls_last_reload_failed 1"),
     ("untrusted-certificate", FAULT, "callboard_tls_certificate_untrusted 1"),
     ("guest", ADVICE, r#"callboard_auth_anonymous_ranges{access="read"} 1"#),
     ("cors", ADVICE, "callboard_cors_any_origin 1"),
@@ -140,7 +145,7 @@ const CHANGES: &[Row<fn(&mut ClusterState)>] = &[
         state.members[1].snapshot = Some(SnapshotTransfer { size_bytes: 2, sent_bytes: 1 });
     }),
     ("outdated-release", [Unhealthy, Advised], |state| {
-        let labels = format!("Remote=\"{:x}\",release=\"0.8.0\"", state.members[1].id);
+        let labels = format!("Remote=\"{:x}\",release=\"0.9.0\"", state.members[1].id);
         set_metrics(state, 0, &[&format!("callboard_peer_required_release{{{labels}}} 1")]);
     }),
     ("never-started", [Unhealthy, Advised], |state| state.members[1].role = Role::NotStarted),
@@ -159,7 +164,7 @@ const CHANGES: &[Row<fn(&mut ClusterState)>] = &[
         (state.members[1].is_learner, state.members[1].role) = (true, Role::Learner);
     }),
     ("number-of-members", [Ignored, Advised], |_| {}),
-    ("versions", ADVICE, |state| state.members[1].version = Some("callboard 0.2.0".into())),
+    ("versions", ADVICE, |state| state.members[1].version = Some("callboard 0.11.0".into())),
     ("adoption", FAULT, |state| state.members[1].version = Some("etcd 3.5.1".into())),
     ("cluster-version", ADVICE, |state| {
         for index in 0..3 {
@@ -218,7 +223,7 @@ fn lose(state: &mut ClusterState) {
 }
 
 fn dead_endpoint() -> EndpointState {
-    EndpointState { url: "a:1".into(), error: Some("Connection refused".into()) }
+    EndpointState { url: "a:1".into(), error: Some(super::tests::refused()) }
 }
 
 fn set_metrics(state: &mut ClusterState, index: usize, lines: &[&str]) {

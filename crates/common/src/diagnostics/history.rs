@@ -1,7 +1,10 @@
 //! Detects members that have different histories under the same cluster ID.
 
 use super::{Problem, Severity, count};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 const CHECK: &str = "history-conflict";
 
@@ -13,9 +16,9 @@ struct Holder {
 
 /// Returns the peers whose history differs from a member's.
 fn conflicts(member: &MemberState) -> Vec<Holder> {
-    let revisions = member.metrics.by_label("callboard_history_conflict_revision", "Remote");
+    let revisions = member.metrics.by_label(metric_names::HISTORY_CONFLICT_REVISION, "Remote");
     let holders = revisions.filter_map(|(id, revision)| {
-        let keys = member.metrics.labelled("callboard_history_conflict_keys", "Remote", id)?;
+        let keys = member.metrics.labelled(metric_names::HISTORY_CONFLICT_KEYS, "Remote", id)?;
         let store = (revision > 0.0).then_some((revision as u64, keys as u64));
         Some(Holder { id: u64::from_str_radix(id, 16).ok()?, store })
     });
@@ -25,8 +28,8 @@ fn conflicts(member: &MemberState) -> Vec<Holder> {
 /// Returns a member with its own revision and key count, or those that a peer has heard from it.
 fn holder(state: &ClusterState, member: &MemberState) -> Holder {
     let value = |name| member.metrics.value(name).map(|value| value as u64);
-    let own =
-        value("etcd_debugging_mvcc_current_revision").zip(value("etcd_debugging_mvcc_keys_total"));
+    let own = value(metric_names::ETCD_DEBUGGING_MVCC_CURRENT_REVISION)
+        .zip(value(metric_names::ETCD_DEBUGGING_MVCC_KEYS_TOTAL));
     let heard = || state.members.iter().flat_map(conflicts).find(|it| it.id == member.id)?.store;
     Holder { id: member.id, store: own.or_else(heard) }
 }

@@ -1,9 +1,6 @@
 //! The commands that restart a member and show its log, which depend on how it was started.
 
-use crate::cluster::MemberState;
-
-/// The metric that lists a member's configuration sources, including its unit.
-pub(super) const SOURCES: &str = "callboard_config_source_info";
+use crate::{cluster::MemberState, metric_names};
 
 /// What has started a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,13 +13,13 @@ pub(super) enum Launcher {
 
 /// Returns the names of a member's configuration sources of one kind.
 pub(super) fn sources<'a>(member: &'a MemberState, kind: &'a str) -> impl Iterator<Item = &'a str> {
-    let all = member.metrics.by_labels(SOURCES, ["source", "name"]);
+    let all = member.metrics.by_labels(metric_names::CONFIG_SOURCE_INFO, ["source", "name"]);
     all.filter(move |([source, _], _)| *source == kind).map(|([_, name], _)| name)
 }
 
 impl Launcher {
-    /// Returns the launcher of members that are assumed to run alike. Those that are down or older
-    /// than 0.9.0 do not say that they lack a unit, and `setup` always installs one.
+    /// Returns the launcher of members that are assumed to run alike. Those that are down do not
+    /// say that they lack a unit, and `setup` always installs one.
     pub fn of<'a>(members: impl IntoIterator<Item = &'a MemberState>) -> Launcher {
         let members: Vec<&MemberState> = members.into_iter().collect();
         let reports =

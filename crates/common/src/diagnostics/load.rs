@@ -6,7 +6,10 @@ use super::{
     launcher::Launcher,
     names, potential_leaders, uptime,
 };
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 /// The fraction of the open file limit at which action is needed.
 const USED_MAX: f64 = 0.8;
@@ -25,7 +28,7 @@ const LEADER_CHANGES_MAX: f64 = 3.0;
 
 /// Proposals should rarely fail.
 pub fn failed_proposals(state: &ClusterState) -> Vec<Problem> {
-    let mut events = events(state, "etcd_server_proposals_failed_total", None);
+    let mut events = events(state, metric_names::ETCD_SERVER_PROPOSALS_FAILED_TOTAL, None);
     events.retain(|events| {
         let applied = events.member.applied_index.unwrap_or_default() as f64;
         let is_many =
@@ -49,7 +52,8 @@ pub fn leader_changes(state: &ClusterState) -> Vec<Problem> {
     let rates = potential_leaders(state).filter_map(|member| {
         let hours = uptime(state, member)? / 3600.0;
         // The first leader change is part of startup.
-        let changes = member.metrics.value("etcd_server_leader_changes_seen_total")? - 1.0;
+        let changes =
+            member.metrics.value(metric_names::ETCD_SERVER_LEADER_CHANGES_SEEN_TOTAL)? - 1.0;
         (hours >= 0.1).then_some((member, changes, changes / hours.max(1.0)))
     });
     let worst = rates.max_by(|(_, _, a), (_, _, b)| a.total_cmp(b));
@@ -71,7 +75,11 @@ pub fn leader_changes(state: &ClusterState) -> Vec<Problem> {
 pub fn open_files(state: &ClusterState) -> Vec<Problem> {
     let limits = state.members.iter().filter_map(|member| {
         let value = |name| member.metrics.value(name);
-        Some((member, value("process_open_fds")?, value("process_max_fds")?))
+        Some((
+            member,
+            value(metric_names::PROCESS_OPEN_FDS)?,
+            value(metric_names::PROCESS_MAX_FDS)?,
+        ))
     });
     let (nearly_out, others): (Vec<_>, Vec<_>) =
         limits.partition(|(_, open, limit)| *open > limit * USED_MAX);
@@ -96,7 +104,8 @@ pub fn open_files(state: &ClusterState) -> Vec<Problem> {
 
 /// Returns the command that raises the members' open file limit to at least twice its value.
 pub(super) fn raise_open_file_limit(members: &[&MemberState]) -> String {
-    let limits = members.iter().filter_map(|member| member.metrics.value("process_max_fds"));
+    let limits =
+        members.iter().filter_map(|member| member.metrics.value(metric_names::PROCESS_MAX_FDS));
     let limit = limits.map(|limit| 2.0 * limit).fold(OPEN_FILES, f64::max);
     let Launcher::Unit(service) = Launcher::of(members.iter().copied()) else {
         return format!("ulimit -n {limit} && callboard serve FLAGS  # restart it this way");
@@ -110,7 +119,7 @@ pub(super) fn raise_open_file_limit(members: &[&MemberState]) -> String {
 
 /// The audit log should not drop requests.
 pub fn audit_log(state: &ClusterState) -> Vec<Problem> {
-    let events = events(state, "callboard_audit_dropped_total", None);
+    let events = events(state, metric_names::AUDIT_DROPPED_TOTAL, None);
     let problem = describe(
         state,
         "audit-log",

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 
 use super::{Problem, Severity, names};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 /// Returns the members by mailbox and capacity, for the mailboxes that have several capacities.
 pub fn differing(state: &ClusterState) -> BTreeMap<&str, BTreeMap<u64, Vec<&MemberState>>> {
     let mut mailboxes: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
     for member in &state.members {
-        for (mailbox, size) in member.metrics.by_label("callboard_mailbox_capacity", "mailbox") {
+        for (mailbox, size) in member.metrics.by_label(metric_names::MAILBOX_CAPACITY, "mailbox") {
             mailboxes.entry(mailbox).or_default().entry(size as u64).or_default().push(member);
         }
     }

@@ -4,7 +4,10 @@ use super::{
     Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count,
     launcher::Launcher, names, outdated_release, replicas, setup,
 };
-use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
+use crate::{
+    cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role},
+    metric_names,
+};
 
 /// The tolerated lag in log entries. Beyond it, etcd rejects requests.
 const LAG_MAX: u64 = 5000;
@@ -94,8 +97,10 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
         let running = up + hidden.iter().filter(|member| !member.is_learner).count();
         let is_last = running == all / 2 + 1 && down.iter().any(|member| !member.is_learner);
         let danger = if is_last { "One more failure causes a loss of quorum. " } else { "" };
-        let problem = Problem::new(Severity::Error, "member-down", message);
-        problems.push(match connections::remedy(&causes(&down)) {
+        let failures: Vec<_> = down.iter().filter_map(|member| member.error()).collect();
+        let problem = Problem::new(Severity::Error, "member-down", message)
+            .caused_by(failures.last().copied());
+        problems.push(match failures.into_iter().find_map(connections::remedy) {
             Some(remedy) => remedy.add_to(problem, danger),
             None if may_wait_for_adoption(state, &down) => problem
                 .because(format!(
@@ -112,10 +117,12 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     for member in hidden.into_iter().filter(|member| member.unavailable.is_none()) {
         let (name, url) = (member.label(), member.endpoint());
         let message = format!("{name} is running but unreachable from here: {}", causes(&[member]));
-        let problem = Problem::new(Severity::Warning, "advertised-address", message).because(
-            format!("The other members are connected to it. It advertises {url} to clients"),
-        );
-        problems.push(match connections::certificate_remedy(&causes(&[member])) {
+        let problem = Problem::new(Severity::Warning, "advertised-address", message)
+            .caused_by(member.error())
+            .because(format!(
+                "The other members are connected to it. It advertises {url} to clients"
+            ));
+        problems.push(match member.error().and_then(connections::certificate_remedy) {
             Some(remedy) => remedy.add_to(problem, "The other members are connected to it. "),
             None => change_client_url(problem, state, member),
         });
@@ -161,7 +168,7 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
         } else {
             (Severity::Warning, ", and it cannot acknowledge writes. Do not stop other members")
         };
-        let outlook = if member.metrics.value("callboard_disk_full") == Some(1.0) {
+        let outlook = if member.metrics.value(metric_names::DISK_FULL) == Some(1.0) {
             "It cannot catch up until space is freed on its disk"
         } else if outdated_release::required(state, member).is_some() {
             "It cannot catch up until it is upgraded"
@@ -233,9 +240,10 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.members.is_empty() {
         for endpoint in &state.other_endpoints {
-            let cause = endpoint.error.as_deref().unwrap_or_default();
+            let cause = endpoint.error.as_ref().map_or("", |error| &error.message);
             let message = format!("the endpoint {} does not reach a member: {cause}", endpoint.url);
             let problem = Problem::new(Severity::Warning, "endpoint", message)
+                .caused_by(endpoint.error.as_ref())
                 .because("Remove it from --endpoints. This command lists the members");
             problems.push(problem.client("member list"));
         }
@@ -255,6 +263,7 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
             let message =
                 format!("{name} advertises an unusable client URL, {}: {cause}", endpoint.url);
             let problem = Problem::new(Severity::Advice, "advertised-address", message)
+                .caused_by(Some(cause))
                 .because("Clients that discover endpoints from the member list cannot reach it");
             problems.push(change_client_url(problem, state, member));
         }
@@ -265,7 +274,7 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
 /// Whether a member sends to another only on a stream that the other has opened.
 fn is_reversed(from: &MemberState, to: &MemberState) -> bool {
     let id = format!("{:x}", to.id);
-    from.metrics.labelled("callboard_peer_stream_reversed", "Remote", &id) == Some(1.0)
+    from.metrics.labelled(metric_names::PEER_STREAM_REVERSED, "Remote", &id) == Some(1.0)
 }
 
 /// Running members should be connected to each other.
@@ -318,7 +327,7 @@ pub fn lag(state: &ClusterState) -> Vec<Problem> {
         let lag = state.lag(member).filter(|lag| *lag > LAG_MAX && member.snapshot.is_none())?;
         let name = member.label();
         let is_loading =
-            member.metrics.value("etcd_server_snapshot_apply_in_progress_total") == Some(1.0);
+            member.metrics.value(metric_names::ETCD_SERVER_SNAPSHOT_APPLY_IN_PROGRESS_TOTAL) == Some(1.0);
         Some(if is_loading {
             let message = format!("{name} is installing a snapshot after a long absence");
             Problem::new(Severity::Advice, "lag", message)
@@ -469,7 +478,8 @@ pub fn clocks(state: &ClusterState) -> Vec<Problem> {
 
 /// Returns why the members do not respond. A cause common to all of them is stated once.
 fn causes(members: &[&MemberState]) -> String {
-    let mut causes: Vec<&str> = members.iter().filter_map(|member| member.error()).collect();
+    let failures = members.iter().filter_map(|member| member.error());
+    let mut causes: Vec<&str> = failures.map(|failure| failure.message.as_str()).collect();
     causes.dedup();
     if causes.is_empty() { "no client URL is known".to_owned() } else { causes.join("; ") }
 }

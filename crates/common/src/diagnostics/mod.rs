@@ -45,7 +45,11 @@ use serde::Serialize;
 
 pub use self::watchers::REJECTION_CHECK;
 use self::{launcher::Launcher, options::Activation};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    metric_names,
+};
 
 /// A current or impending problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -63,6 +67,9 @@ pub struct Problem {
     /// For overload, the option whose limit the load reaches, or [`overload::LARGE_WRITES`].
     #[serde(skip)]
     pub limit: Option<String>,
+    /// The kind of the endpoint's failure, if that is the problem.
+    #[serde(skip)]
+    pub endpoint_failure: Option<EndpointFailureKind>,
     /// Whether the problem makes the cluster unhealthy. Advice never does.
     #[serde(skip)]
     pub affects_health: bool,
@@ -177,7 +184,21 @@ impl Problem {
     fn new(severity: Severity, check: &'static str, message: impl Into<String>) -> Problem {
         let (message, explanation) = (message.into(), String::new());
         let (steps, affects_health) = (Vec::new(), severity != Severity::Advice);
-        Problem { severity, check, message, explanation, steps, limit: None, affects_health }
+        Problem {
+            severity,
+            check,
+            message,
+            explanation,
+            steps,
+            limit: None,
+            endpoint_failure: None,
+            affects_health,
+        }
+    }
+
+    fn caused_by(mut self, failure: Option<&EndpointFailure>) -> Problem {
+        self.endpoint_failure = failure.map(|failure| failure.kind);
+        self
     }
 
     fn because(mut self, explanation: impl Into<String>) -> Problem {
@@ -276,6 +297,6 @@ fn count(number: usize, thing: &str) -> String {
 
 /// Returns how long a member has been running, in seconds.
 fn uptime(state: &ClusterState, member: &MemberState) -> Option<f64> {
-    let started = member.metrics.value("process_start_time_seconds")?;
+    let started = member.metrics.value(metric_names::PROCESS_START_TIME_SECONDS)?;
     Some((state.time as f64 - started).max(0.0))
 }

@@ -1,7 +1,7 @@
 //! The commands that show and change a member's options, in the form in which it is configured.
 
-use super::launcher::{Launcher, SOURCES, sources};
-use crate::cluster::MemberState;
+use super::launcher::{Launcher, sources};
+use crate::{cluster::MemberState, metric_names, quoting::shell_quoted};
 
 /// How a change to a configuration file is applied.
 #[derive(Clone, Copy)]
@@ -10,9 +10,10 @@ pub(super) enum Activation {
     Reload,
 }
 
-/// Whether the member reports how it is configured. etcd and release 0.2.0 do not.
-pub(super) fn has_sources(member: &MemberState) -> bool {
-    member.metrics.value(SOURCES).is_some()
+/// Whether the member reports how it is configured. etcd does not, and neither does a member that
+/// is down.
+fn has_sources(member: &MemberState) -> bool {
+    member.metrics.value(metric_names::CONFIG_SOURCE_INFO).is_some()
 }
 
 fn uses_variables(member: &MemberState) -> bool {
@@ -21,9 +22,7 @@ fn uses_variables(member: &MemberState) -> bool {
 
 /// Returns the path of the configuration file, quoted for a shell.
 fn file(member: &MemberState) -> Option<String> {
-    let path = sources(member, "file").next()?;
-    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-    Some(if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) })
+    sources(member, "file").next().map(shell_quoted)
 }
 
 /// Returns the command that applies a changed configuration file.
@@ -117,7 +116,7 @@ mod tests {
         ];
         for (places, expected) in cases {
             let line = |(source, name): &(&str, &str)| {
-                format!("{SOURCES}{{name=\"{name}\",source=\"{source}\"}} 1")
+                format!("callboard_config_source_info{{name=\"{name}\",source=\"{source}\"}} 1")
             };
             let page = places.iter().map(line).collect::<Vec<_>>().join("\n");
             let member = MemberState { metrics: Metrics::parse(&page), ..MemberState::default() };
@@ -128,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_mailbox_is_also_named_as_in_its_table() {
-        let metrics = Metrics::parse(&format!(r#"{SOURCES}{{name="/c.toml",source="file"}} 1"#));
+        let metrics =
+            Metrics::parse(r#"callboard_config_source_info{name="/c.toml",source="file"} 1"#);
         let member = MemberState { metrics, ..MemberState::default() };
         let command = change(&member, ("mailbox-store", "8"), Activation::Reload);
         assert!(command.ends_with("mailbox-store to 8 (under [mailbox], the key is store)"));

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{Problem, Severity};
-use crate::cluster::ClusterState;
+use crate::{cluster::ClusterState, metric_names};
 
 const CHECK: &str = "orphaned-replica";
 
 /// Returns the name and the peer URLs of each orphan that has called a member, by its ID.
 fn orphans(state: &ClusterState) -> BTreeMap<&str, (&str, &str)> {
     let samples = state.members.iter().flat_map(|member| {
-        member.metrics.by_labels("callboard_orphaned_replica", ["Remote", "name", "peer_urls"])
+        member.metrics.by_labels(metric_names::ORPHANED_REPLICA, ["Remote", "name", "peer_urls"])
     });
     samples.map(|([id, name, urls], _)| (id, (name, urls))).collect()
 }
@@ -26,11 +26,10 @@ pub fn check(state: &ClusterState) -> Vec<Problem> {
     let problems = orphans(state).into_iter().map(|(id, (name, urls))| {
         let (label, urls) = (plain(name).unwrap_or(id), plain(urls).unwrap_or("URL"));
         let message = format!("the replica {label} at {urls} is no longer a member, and serves old data");
-        let upgrade = if name.is_empty() { ". Upgrade it to 0.7.0 or later first" } else { "" };
-        let problem = Problem::new(Severity::Warning, CHECK, message).because(format!(
+        let problem = Problem::new(Severity::Warning, CHECK, message).because(
             "The cluster was restored or recovered without it. Stop it, or add it again: it then moves \
-             its files aside, and serves nothing until it has the cluster's data{upgrade}"
-        ));
+             its files aside, and serves nothing until it has the cluster's data",
+        );
         let name = plain(name).unwrap_or("NAME");
         if !state.is_from_setup() {
             return problem.client(format!("member add {name} --replica --peer-urls={urls}"));

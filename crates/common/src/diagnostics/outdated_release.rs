@@ -1,13 +1,16 @@
 //! Reports the members that cannot catch up, because their peers reject their release.
 
 use super::{Problem, Severity};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 /// Returns the release that a member needs, according to a peer that has rejected it.
 pub fn required<'a>(state: &'a ClusterState, member: &MemberState) -> Option<&'a str> {
     let id = format!("{:x}", member.id);
     let mut rejections = state.members.iter().flat_map(|peer| {
-        peer.metrics.by_labels("callboard_peer_required_release", ["Remote", "release"])
+        peer.metrics.by_labels(metric_names::PEER_REQUIRED_RELEASE, ["Remote", "release"])
     });
     rejections.find(|([remote, _], _)| *remote == id).map(|([_, release], _)| release)
 }
@@ -44,7 +47,7 @@ mod tests {
         ] {
             let mut state = cluster(&[]);
             let rejection = format!(
-                "callboard_peer_required_release{{Remote=\"{:x}\",release=\"0.8.0\"}} 1",
+                "callboard_peer_required_release{{Remote=\"{:x}\",release=\"0.9.0\"}} 1",
                 IDS[2]
             );
             state.members[0].metrics = changed(&recorded(0), &[&rejection]);
@@ -53,7 +56,7 @@ mod tests {
             member.is_learner = is_learner;
             member.unavailable = unavailable;
             let text = format!("{:?}", find(&state));
-            assert!(text.contains("Install callboard 0.8.0 or later"), "{text}");
+            assert!(text.contains("Install callboard 0.9.0 or later"), "{text}");
             for wrong in ["cannot serve", "caught up", "never started"] {
                 assert!(!text.contains(wrong), "{text}");
             }

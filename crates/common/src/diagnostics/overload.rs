@@ -5,19 +5,12 @@ use super::{
     events::{Events, affected_members, describe, events, explained},
     load::raise_open_file_limit,
     names,
-    options::{Activation, has_sources},
+    options::Activation,
 };
 use crate::{
     cluster::{ClusterState, MemberState},
-    mailboxes::{MAILBOX_DEMAND, MAILBOX_DEPTH, MAILBOX_REJECTIONS},
+    metric_names,
 };
-
-const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
-const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
-const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
-/// The part of those rejections that a lack of a resource has caused.
-const STARVED_CONNECTIONS: &str = "callboard_connections_starved_total";
-const REJECTIONS_BEFORE_CHANGE: &str = "callboard_config_rejections_before_change";
 
 /// Stands in for an option when large writes time out waiting for a permit, which none controls.
 pub const LARGE_WRITES: &str = "large-writes";
@@ -52,11 +45,17 @@ pub struct DiskLoad {
 
 impl DiskLoad {
     fn of(member: &MemberState) -> DiskLoad {
-        let change = |name| member.changes.as_ref()?.metrics.value(name);
+        let change = |name: &str| member.changes.as_ref()?.metrics.value(name);
         DiskLoad {
             is_queue_full: usage(member, "wal-writer").is_some_and(|used| used >= 1.0),
-            fsync_seconds: change("etcd_disk_wal_fsync_duration_seconds_sum").unwrap_or_default(),
-            fsyncs: change("etcd_disk_wal_fsync_duration_seconds_count").unwrap_or_default(),
+            fsync_seconds: change(&metric_names::sum_of(
+                metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS,
+            ))
+            .unwrap_or_default(),
+            fsyncs: change(&metric_names::count_of(
+                metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS,
+            ))
+            .unwrap_or_default(),
         }
     }
 
@@ -92,11 +91,11 @@ pub fn remedy(option: &str, disk: DiskLoad) -> String {
 /// Whether any member has rejected load since it started.
 pub(super) fn has_rejections(state: &ClusterState) -> bool {
     let counters = [
-        MAILBOX_REJECTIONS,
-        REQUEST_REJECTIONS,
-        RESPONSE_REJECTIONS,
-        CONNECTION_REJECTIONS,
-        "etcd_server_proposals_failed_total",
+        metric_names::MAILBOX_REJECTED_TOTAL,
+        metric_names::REQUESTS_REFUSED_TOTAL,
+        metric_names::RESPONSES_REFUSED_TOTAL,
+        metric_names::CONNECTIONS_REFUSED_TOTAL,
+        metric_names::ETCD_SERVER_PROPOSALS_FAILED_TOTAL,
     ];
     counters.into_iter().any(|counter| !events(state, counter, None).is_empty())
 }
@@ -111,7 +110,7 @@ pub fn current(state: &ClusterState) -> Vec<Problem> {
 pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
     let mut mailboxes: Vec<&str> = Vec::new();
     for member in &state.members {
-        for (mailbox, _) in member.metrics.by_label("callboard_mailbox_capacity", "mailbox") {
+        for (mailbox, _) in member.metrics.by_label(metric_names::MAILBOX_CAPACITY, "mailbox") {
             if !mailboxes.contains(&mailbox) {
                 mailboxes.push(mailbox);
             }
@@ -123,7 +122,12 @@ pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
 fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     const CHECK: &str = "full-mailbox";
     let option = format!("mailbox-{mailbox}");
-    let events = rejections(state, &option, MAILBOX_REJECTIONS, Some(("mailbox", mailbox)));
+    let events = rejections(
+        state,
+        &option,
+        metric_names::MAILBOX_REJECTED_TOTAL,
+        Some(("mailbox", mailbox)),
+    );
     let is_nearly_full =
         |member: &&MemberState| usage(member, mailbox).is_some_and(|used| used > USED_MAX);
     let nearly_full: Vec<&MemberState> = state.members.iter().filter(is_nearly_full).collect();
@@ -159,7 +163,9 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
         members.iter().filter_map(|member| figure(member)).reduce(f64::max)
     };
     let size = highest(&|member| capacity(member, mailbox)).unwrap_or(1.0);
-    let demand = highest(&|member| member.metrics.labelled(MAILBOX_DEMAND, "mailbox", mailbox));
+    let demand = highest(&|member| {
+        member.metrics.labelled(metric_names::MAILBOX_DEMAND, "mailbox", mailbox)
+    });
     let is_disk_bound = members.iter().any(|member| DiskLoad::of(member).limits(&option));
     if let Some(demand) = demand.filter(|_| !is_disk_bound) {
         if size_for(demand) <= size {
@@ -189,8 +195,9 @@ fn rejections<'a>(
     counter: &str,
     only: Option<(&str, &str)>,
 ) -> Vec<Events<'a>> {
-    let starved = [OPEN_FILES, CONNECTION_MEMORY]
-        .map(|resource| events(state, STARVED_CONNECTIONS, Some(("resource", resource))));
+    let starved = [OPEN_FILES, CONNECTION_MEMORY].map(|resource| {
+        events(state, metric_names::CONNECTIONS_STARVED_TOTAL, Some(("resource", resource)))
+    });
     let mut events = events(state, counter, only);
     events.retain_mut(|events| {
         for part in starved.iter().flatten().filter(|_| option == "max-connections") {
@@ -199,7 +206,11 @@ fn rejections<'a>(
                 events.new -= part.new;
             }
         }
-        let before = events.member.metrics.labelled(REJECTIONS_BEFORE_CHANGE, "option", option);
+        let before = events.member.metrics.labelled(
+            metric_names::CONFIG_REJECTIONS_BEFORE_CHANGE,
+            "option",
+            option,
+        );
         events.total -= before.unwrap_or_default();
         events.total > 0.0 || events.new > 0.0
     });
@@ -207,22 +218,31 @@ fn rejections<'a>(
 }
 
 fn capacity(member: &MemberState, mailbox: &str) -> Option<f64> {
-    member.metrics.labelled("callboard_mailbox_capacity", "mailbox", mailbox)
+    member.metrics.labelled(metric_names::MAILBOX_CAPACITY, "mailbox", mailbox)
 }
 
 /// Returns the fraction of a mailbox that is in use.
 fn usage(member: &MemberState, mailbox: &str) -> Option<f64> {
-    let depth = member.metrics.labelled(MAILBOX_DEPTH, "mailbox", mailbox)?;
+    let depth = member.metrics.labelled(metric_names::MAILBOX_DEPTH, "mailbox", mailbox)?;
     Some(depth / capacity(member, mailbox)?)
 }
 
 /// Members reject requests that exceed their limits.
 pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
-    let class = |class, what, option| (REQUEST_REJECTIONS, Some(("class", class)), what, option);
-    let beyond =
-        |limit, what, option| (CONNECTION_REJECTIONS, Some(("beyond", limit)), what, option);
-    let starved =
-        |resource| (STARVED_CONNECTIONS, Some(("resource", resource)), "connections", resource);
+    let class = |class, what, option| {
+        (metric_names::REQUESTS_REFUSED_TOTAL, Some(("class", class)), what, option)
+    };
+    let beyond = |limit, what, option| {
+        (metric_names::CONNECTIONS_REFUSED_TOTAL, Some(("beyond", limit)), what, option)
+    };
+    let starved = |resource| {
+        (
+            metric_names::CONNECTIONS_STARVED_TOTAL,
+            Some(("resource", resource)),
+            "connections",
+            resource,
+        )
+    };
     let limits = [
         class("leases", "lease requests", "max-requests-leases"),
         class("writes", "writes", "max-requests-writes"),
@@ -231,7 +251,7 @@ pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
         class(LARGE_WRITES, "large writes", LARGE_WRITES),
         class("held", "watches", "max-requests-held"),
         class("keep-alives", "keep-alive streams", "max-requests-held"),
-        (RESPONSE_REJECTIONS, None, "large responses", "max-response-bytes"),
+        (metric_names::RESPONSES_REFUSED_TOTAL, None, "large responses", "max-response-bytes"),
         beyond("listener", "connections", "max-connections"),
         starved(OPEN_FILES),
         starved(CONNECTION_MEMORY),
@@ -271,11 +291,6 @@ fn with_remedy(
     }
     if option == CONNECTION_MEMORY {
         return problem.client("clients");
-    }
-    if !members.iter().all(|member| has_sources(member)) {
-        let reload = "If the member uses a configuration file, change the option there and run \
-                      `systemctl reload callboard` instead of this command";
-        problem = explained(problem, reload);
     }
     problem.setting_by(members, (option, &value.to_string()), Activation::Reload)
 }

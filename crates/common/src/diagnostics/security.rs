@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use super::{Problem, Severity, count, names, uptime};
 use crate::{
     cluster::{Certificate, ClusterState, MemberState, format_time, host_of},
+    metric_names,
     tls::Holder,
 };
 
@@ -67,11 +68,7 @@ fn expiring(state: &ClusterState, certificate: &Certificate, is_from_setup: bool
 /// Members keep using their old certificates if the new files are invalid.
 pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
     let failed = state.members.iter().filter_map(|member| {
-        let failures = member.metrics.value("callboard_tls_reload_failures_total")?;
-        let loaded = member.metrics.value("callboard_tls_reloads_total").unwrap_or_default();
-        // Releases before 0.5.0 do not report whether the mistake has been corrected.
-        let last = member.metrics.value("callboard_tls_last_reload_failed");
-        let has_failed = last.map_or(failures > 0.0 && loaded == 0.0, |failed| failed > 0.0);
+        let has_failed = member.metrics.value(metric_names::TLS_LAST_RELOAD_FAILED)? > 0.0;
         (has_failed && uptime(state, member).is_some()).then(|| {
             let name = member.label();
             let message =
@@ -87,7 +84,7 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
 /// Existing connections hide a renewal that the other side will reject.
 pub fn untrusted_certificates(state: &ClusterState) -> Vec<Problem> {
     let is_untrusted = |member: &&MemberState| {
-        member.metrics.value("callboard_tls_certificate_untrusted") > Some(0.0)
+        member.metrics.value(metric_names::TLS_CERTIFICATE_UNTRUSTED) > Some(0.0)
     };
     let problems = state.members.iter().filter(is_untrusted).map(|member| {
         let message =
@@ -108,7 +105,8 @@ pub fn authentication(state: &ClusterState) -> Vec<Problem> {
     anonymous.chain(empty_key_permissions(state)).collect()
 }
 
-/// Releases before 0.4.0 kept etcd's permissions with an empty key, which grant nothing there.
+/// Data that a release before 0.4.0 has converted can have etcd's permissions with an empty key,
+/// which grant nothing there.
 fn empty_key_permissions(state: &ClusterState) -> impl Iterator<Item = Problem> {
     state.empty_key_permissions.iter().map(|(role, repair)| {
         let message = format!("the role {role} has a permission with an empty key");
@@ -125,7 +123,7 @@ fn empty_key_permissions(state: &ClusterState) -> impl Iterator<Item = Problem> 
 fn guest_access(state: &ClusterState) -> Option<Problem> {
     let is_allowed = |access: &&str| {
         let ranges = |member: &MemberState| {
-            member.metrics.labelled("callboard_auth_anonymous_ranges", "access", access)
+            member.metrics.labelled(metric_names::AUTH_ANONYMOUS_RANGES, "access", access)
         };
         state.members.iter().any(|member| ranges(member) > Some(0.0))
     };
@@ -180,7 +178,7 @@ pub fn plain_text(state: &ClusterState) -> Vec<Problem> {
 /// This is only advice, because `*` is the default.
 pub fn any_origin(state: &ClusterState) -> Vec<Problem> {
     let allows_any =
-        |member: &&MemberState| member.metrics.value("callboard_cors_any_origin") == Some(1.0);
+        |member: &&MemberState| member.metrics.value(metric_names::CORS_ANY_ORIGIN) == Some(1.0);
     let members: Vec<&MemberState> = state.members.iter().filter(allows_any).collect();
     if members.is_empty() || state.is_auth_enabled != Some(false) {
         return Vec::new();

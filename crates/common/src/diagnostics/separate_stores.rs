@@ -1,7 +1,10 @@
 //! Reports endpoints that look like one member, but are separate stores.
 
 use super::{Problem, Severity, count};
-use crate::cluster::{ClusterState, EndpointState, SeparateStore};
+use crate::{
+    cluster::{ClusterState, SeparateStore},
+    endpoint_failure::EndpointFailureKind,
+};
 
 const CHECK: &str = "separate-stores";
 
@@ -39,7 +42,7 @@ pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
     if problems.iter().any(|problem| problem.check == CHECK) {
         problems.retain(|problem| {
             problem.check != "number-of-members"
-                && !problem.message.ends_with(EndpointState::SEPARATE_STORE)
+                && problem.endpoint_failure != Some(EndpointFailureKind::SeparateStore)
         });
     }
 }

@@ -4,7 +4,10 @@
 use std::fmt::Write as _;
 
 use super::{Problem, Severity, count, names};
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 /// The maximum number of skipped keys that the problem names.
 const KEYS_SHOWN_MAX: usize = 10;
@@ -17,7 +20,7 @@ fn skipped_key_count(state: &ClusterState) -> usize {
     let counts = state
         .members
         .iter()
-        .filter_map(|member| member.metrics.value("callboard_services_skipped_keys"));
+        .filter_map(|member| member.metrics.value(metric_names::SERVICES_SKIPPED_KEYS));
     counts.fold(0.0, f64::max) as usize
 }
 
@@ -63,7 +66,7 @@ pub fn skipped_keys(state: &ClusterState) -> Vec<Problem> {
 /// Authentication is enabled, and DNS has no user that may read any service.
 pub fn dns_user(state: &ClusterState) -> Vec<Problem> {
     let is_refusing = |member: &&MemberState| {
-        member.metrics.value("callboard_dns_authorized").is_some_and(|value| value < 1.0)
+        member.metrics.value(metric_names::DNS_AUTHORIZED).is_some_and(|value| value < 1.0)
     };
     let members: Vec<&MemberState> = state.members.iter().filter(is_refusing).collect();
     if members.is_empty() {
@@ -82,11 +85,14 @@ pub fn dns_user(state: &ClusterState) -> Vec<Problem> {
 /// A service has more addresses than some resolvers accept, and DNS returns all of them.
 pub fn dns_address_limit(state: &ClusterState) -> Vec<Problem> {
     let largest = |member: &MemberState| {
-        member.metrics.value("callboard_services_largest_service_instances").unwrap_or(0.0)
+        member.metrics.value(metric_names::SERVICES_LARGEST_SERVICE_INSTANCES).unwrap_or(0.0)
     };
     let is_unlimited = |member: &&MemberState| {
         largest(member) > ADDRESSES_PER_DATAGRAM
-            && member.metrics.value("callboard_dns_address_limit").is_some_and(|limit| limit < 1.0)
+            && member
+                .metrics
+                .value(metric_names::DNS_ADDRESS_LIMIT)
+                .is_some_and(|limit| limit < 1.0)
     };
     let members: Vec<&MemberState> = state.members.iter().filter(is_unlimited).collect();
     let Some(first) = members.first() else { return Vec::new() };

@@ -49,25 +49,35 @@ impl Problem {
 
 #[cfg(test)]
 mod tests {
-    use crate::diagnostics::tests::{cluster, described, stop};
+    use crate::{
+        diagnostics::tests::{cluster, described, stop},
+        endpoint_failure::EndpointFailureKind,
+        tls::{RejectionReason, TlsFailure},
+    };
 
     const FROM_SETUP: &str =
         r#"callboard_tls_certificate_warn_after_seconds{of="peer",part="ca",source="setup"} 1"#;
 
     #[test]
     fn repairs_go_through_the_directory() {
-        let wrong_name =
-            r#"certificate "CN=member n3" issued by "CN=a" was rejected: not valid for "lb""#;
+        let wrong_name = EndpointFailureKind::Tls(TlsFailure::Rejected {
+            reason: RejectionReason::WrongHost,
+            is_from_setup: true,
+        });
         let expiry = r#"callboard_tls_certificate_not_after_seconds{of="peer"} 1.8e9"#;
         let client = |name| {
             format!(r#"callboard_tls_client_certificate_not_after_seconds{{user="{name}"}} 1.8e9"#)
         };
-        let cases: [(&str, Option<&str>, &str); 6] = [
+        let cases: [(&str, Option<EndpointFailureKind>, &str); 6] = [
             ("callboard_cors_any_origin 1", None, "set cors to none under [options]"),
             (expiry, None, "; callboard setup replace-ca peer"),
             (&client("web"), None, "; callboard setup renew web"),
             (&client("a;b"), None, "; callboard setup renew USER"),
-            ("", Some("Connection refused"), "member remove n3; callboard setup member n3=HOST"),
+            (
+                "",
+                Some(EndpointFailureKind::Refused),
+                "member remove n3; callboard setup member n3=HOST",
+            ),
             ("", Some(wrong_name), "; callboard setup apply"),
         ];
         for (metric, error, expected) in cases {
@@ -75,7 +85,7 @@ mod tests {
             state.add_loaded_certificates();
             if let Some(error) = error {
                 stop(&mut state.members[2]);
-                state.members[2].endpoints[0].error = Some(error.to_owned());
+                state.members[2].endpoints[0].error = Some(error.with_message("failed"));
                 state.members[0].metrics = crate::cluster::Metrics::default();
                 state.members[1].metrics = crate::cluster::Metrics::parse(FROM_SETUP);
             }

@@ -1,7 +1,10 @@
 //! Tests that a member which is receiving a snapshot is reported as such, and by no other check.
 
-use super::tests::{IDS, changed, cluster, described, disconnect, recorded, stop};
-use crate::cluster::{ClusterState, EndpointState, ProbeError, Role};
+use super::tests::{IDS, changed, cluster, described, disconnect, recorded, refused, stop};
+use crate::{
+    cluster::{ClusterState, EndpointState, ProbeError, Role},
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+};
 
 /// Returns the gauges of a transfer to n3.
 fn gauges(size: u64, sent: u64) -> [String; 2] {
@@ -29,9 +32,8 @@ fn make_new(state: &mut ClusterState) {
     member.role = Role::NotStarted;
 }
 
-fn add_endpoint(state: &mut ClusterState, url: &str, error: &str) {
-    let (url, error) = (url.to_owned(), Some(error.to_owned()));
-    state.other_endpoints.push(EndpointState { url, error });
+fn add_endpoint(state: &mut ClusterState, url: &str, error: EndpointFailure) {
+    state.other_endpoints.push(EndpointState { url: url.to_owned(), error: Some(error) });
 }
 
 #[test]
@@ -74,7 +76,7 @@ fn no_other_check_blames_the_receiver() {
             "named in --endpoints before it advertises a URL",
             |state| {
                 make_new(state);
-                add_endpoint(state, "10.0.0.3:2379", "Connection refused");
+                add_endpoint(state, "10.0.0.3:2379", refused());
             },
             &[&unnamed],
         ),
@@ -122,12 +124,13 @@ fn no_other_check_blames_the_receiver() {
 
 #[test]
 fn unrelated_endpoints_are_not_assigned_to_the_receiver() {
-    for (url, error) in
-        [("10.0.0.9:2379", "Connection refused"), ("10.0.0.3:2379", EndpointState::OTHER_CLUSTER)]
-    {
+    for (url, error) in [
+        ("10.0.0.9:2379", refused()),
+        ("10.0.0.3:2379", EndpointFailureKind::OtherCluster.with_message("other")),
+    ] {
         let state = transfer(100, 50, |state| {
             make_new(state);
-            add_endpoint(state, url, error);
+            add_endpoint(state, url, error.clone());
         });
         assert_eq!((state.other_endpoints.len(), state.members[2].endpoint()), (1, ""), "{url}");
     }

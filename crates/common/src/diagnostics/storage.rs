@@ -4,6 +4,7 @@ use super::{Problem, Severity, count, launcher::Launcher, names, potential_leade
 use crate::{
     capacity::capacity,
     cluster::{Alarm, ClusterState, MIGRATION_ALARM_MEMBERS, MemberState, Metrics, Role},
+    metric_names,
     sizes::format_size,
 };
 
@@ -26,7 +27,7 @@ const VERY_SLOW_DISK: f64 = 0.1;
 const FAILING_DISK: f64 = 0.5;
 
 /// The tolerated backup lag, in seconds.
-pub(super) const BACKUP_LAG_MAX: f64 = 300.0;
+const BACKUP_LAG_MAX: f64 = 300.0;
 
 /// The minimum number of writes for a meaningful percentile.
 const WRITES_MIN: f64 = 100.0;
@@ -106,8 +107,8 @@ fn no_space(state: &ClusterState) -> Problem {
 /// That voter may be down.
 fn smallest_voter(state: &ClusterState, metrics: &Metrics) -> Option<(String, u64, f64)> {
     let (id, memory) =
-        metrics.by_label("callboard_memory_smallest_voter_bytes", "member_id").next()?;
-    let fraction = metrics.value("callboard_memory_data_bytes")? / capacity(memory as u64) as f64;
+        metrics.by_label(metric_names::MEMORY_SMALLEST_VOTER_BYTES, "member_id").next()?;
+    let fraction = metrics.value(metric_names::MEMORY_DATA_BYTES)? / capacity(memory as u64) as f64;
     Some((state.name_of(u64::from_str_radix(id, 16).ok()?), memory as u64, fraction))
 }
 
@@ -157,11 +158,11 @@ pub fn memory(state: &ClusterState) -> Vec<Problem> {
 /// A write of a member's `max-request-bytes` should fit in the smallest voter.
 fn largest_write(state: &ClusterState, member: &MemberState) -> Option<Problem> {
     let value = |name| member.metrics.value(name).map(|bytes| bytes as u64);
-    let needed = value("callboard_memory_largest_write_bytes")?;
+    let needed = value(metric_names::MEMORY_LARGEST_WRITE_BYTES)?;
     let (name, memory, _) = smallest_voter(state, &member.metrics)?;
     // The history can be compacted to make room.
-    let history = value("callboard_mvcc_history_bytes").unwrap_or(0);
-    let kept = value("callboard_memory_data_bytes")?.saturating_sub(history);
+    let history = value(metric_names::MVCC_HISTORY_BYTES).unwrap_or(0);
+    let kept = value(metric_names::MEMORY_DATA_BYTES)?.saturating_sub(history);
     let free = capacity(memory).saturating_sub(kept);
     if needed < free {
         return None;
@@ -206,7 +207,7 @@ fn full_memory(state: &ClusterState) -> Vec<Problem> {
 /// A size limit should not cut the history shorter than its retention.
 pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
     let is_shortened = |member: &MemberState| {
-        member.metrics.value("callboard_mvcc_history_shortened") == Some(1.0)
+        member.metrics.value(metric_names::MVCC_HISTORY_SHORTENED) == Some(1.0)
     };
     if !state.members.iter().any(is_shortened) {
         return Vec::new();
@@ -220,14 +221,14 @@ pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
 
 /// Whether a compaction may free a noticeable share of the store. etcd does not report that.
 fn has_history(state: &ClusterState) -> bool {
-    share_of_store(state, "callboard_mvcc_history_bytes").is_none_or(|it| it >= HISTORY_SHARE_MIN)
+    share_of_store(state, metric_names::MVCC_HISTORY_BYTES).is_none_or(|it| it >= HISTORY_SHARE_MIN)
 }
 
 /// Returns the largest fraction of a member's store that a metric in bytes accounts for.
 fn share_of_store(state: &ClusterState, metric: &str) -> Option<f64> {
     let share = |member: &MemberState| {
         let value = |name| member.metrics.value(name);
-        Some(value(metric)? / value("etcd_mvcc_db_total_size_in_bytes")?)
+        Some(value(metric)? / value(metric_names::ETCD_MVCC_DB_TOTAL_SIZE_IN_BYTES)?)
     };
     state.members.iter().filter_map(share).reduce(f64::max)
 }
@@ -235,7 +236,7 @@ fn share_of_store(state: &ClusterState, metric: &str) -> Option<f64> {
 /// Adds the commands that reclaim space from history and, for etcd, from deleted data, or else the
 /// one that shows which keys use it.
 fn free_space(mut problem: Problem, state: &ClusterState) -> Problem {
-    if let Some(share @ TRACKED_SHARE_MIN..) = share_of_store(state, "callboard_tracked_bytes") {
+    if let Some(share @ TRACKED_SHARE_MIN..) = share_of_store(state, metric_names::TRACKED_BYTES) {
         problem.explanation = format!(
             "{}. The versions of tracked keys are {:.0}% of the data, and outlast deletions and \
              compactions; `track --max-bytes` limits them",
@@ -260,9 +261,9 @@ pub fn compaction(state: &ClusterState) -> Vec<Problem> {
     let never = |metrics: &Metrics| {
         let value = |name| metrics.value(name);
         Some(
-            value("callboard_mvcc_auto_compaction") != Some(1.0)
-                && value("etcd_debugging_mvcc_compact_revision")? <= 0.0
-                && value("etcd_debugging_mvcc_current_revision")? > REVISIONS_MAX,
+            value(metric_names::MVCC_AUTO_COMPACTION) != Some(1.0)
+                && value(metric_names::ETCD_DEBUGGING_MVCC_COMPACT_REVISION)? <= 0.0
+                && value(metric_names::ETCD_DEBUGGING_MVCC_CURRENT_REVISION)? > REVISIONS_MAX,
         )
     };
     let members: Vec<&MemberState> =
@@ -280,7 +281,8 @@ pub fn compaction(state: &ClusterState) -> Vec<Problem> {
 
 /// A member cannot persist writes while its disk is full.
 pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
-    let is_full = |member: &&MemberState| member.metrics.value("callboard_disk_full") == Some(1.0);
+    let is_full =
+        |member: &&MemberState| member.metrics.value(metric_names::DISK_FULL) == Some(1.0);
     let members: Vec<&MemberState> = state.members.iter().filter(is_full).collect();
     if members.is_empty() {
         return Vec::new();
@@ -299,7 +301,7 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
 /// A member whose directory is gone may have the last copy of the data in its memory.
 pub fn detached_directory(state: &ClusterState) -> Vec<Problem> {
     let is_detached =
-        |member: &&MemberState| member.metrics.value("callboard_disk_detached") == Some(1.0);
+        |member: &&MemberState| member.metrics.value(metric_names::DISK_DETACHED) == Some(1.0);
     let problems = state.members.iter().filter(is_detached).map(|member| {
         let message = format!("the data directory of {} was deleted, moved or mounted over", member.label());
         let problem = Problem::new(Severity::Error, "data-directory", message).because(
@@ -315,8 +317,8 @@ pub fn detached_directory(state: &ClusterState) -> Vec<Problem> {
 pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {
         let value = |name| member.metrics.value(name).filter(|value| *value > 0.0);
-        let files = count(value("callboard_scrub_corrupt_files_total")? as usize, "corrupt file");
-        let (severity, status) = match value("callboard_scrub_repair_pending") {
+        let files = count(value(metric_names::SCRUB_CORRUPT_FILES_TOTAL)? as usize, "corrupt file");
+        let (severity, status) = match value(metric_names::SCRUB_REPAIR_PENDING) {
             Some(_) => (Severity::Error, "The repair is incomplete, so a restart may fail"),
             None => (Severity::Advice, "The member has repaired the data from memory"),
         };
@@ -330,7 +332,7 @@ pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
 
 /// The backup should not lag far behind.
 pub fn backup(state: &ClusterState) -> Vec<Problem> {
-    let lag = |member: &MemberState| member.metrics.value("callboard_backup_lag_seconds");
+    let lag = |member: &MemberState| member.metrics.value(metric_names::BACKUP_LAG_SECONDS);
     let behind = potential_leaders(state).filter_map(|member| Some((member, lag(member)?)));
     let Some((member, lag)) = behind.max_by(|(_, a), (_, b)| a.total_cmp(b)) else {
         return Vec::new();
@@ -347,7 +349,7 @@ pub fn backup(state: &ClusterState) -> Vec<Problem> {
 
 /// Returns the p99 latency of the WAL's fsyncs, if there were enough of them.
 fn fsync_p99(metrics: &Metrics) -> Option<f64> {
-    metrics.quantile("etcd_disk_wal_fsync_duration_seconds", None, 0.99, WRITES_MIN)
+    metrics.quantile(metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS, None, 0.99, WRITES_MIN)
 }
 
 /// Whether a member's disk has been very slow, judging by all fsyncs since its startup.
@@ -361,8 +363,12 @@ fn current_fsync_latency(member: &MemberState) -> Option<f64> {
     fsync_p99(&changes.metrics).or_else(|| {
         // A slow disk completes too few fsyncs for a percentile. Their mean counts unless they
         // could be a single hiccup of a good disk.
-        let total = changes.metrics.value("etcd_disk_wal_fsync_duration_seconds_sum")?;
-        let count = changes.metrics.value("etcd_disk_wal_fsync_duration_seconds_count")?;
+        let total = changes
+            .metrics
+            .value(&metric_names::sum_of(metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS))?;
+        let count = changes
+            .metrics
+            .value(&metric_names::count_of(metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS))?;
         let is_typical = total > changes.seconds / 2.0 || has_been_very_slow(member);
         (count > 0.0 && total / count > VERY_SLOW_DISK && is_typical).then(|| total / count)
     })

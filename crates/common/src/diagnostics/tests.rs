@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cluster::{Alarm, Certificate, ClockOffset, EndpointState, Metrics, ProbeError, Role};
-use crate::tls::{Holder, Lifetime};
+use crate::tls::{Holder, Lifetime, TlsFailure};
 
 const CALLBOARD: &str = include_str!("recorded/callboard.metrics");
 const ETCD: &str = include_str!("recorded/etcd.metrics");
@@ -39,7 +39,7 @@ fn member(index: usize, lines: &[&str]) -> MemberState {
         ip: Some([10, 0, 0, index as u8 + 1].into()),
         endpoints: vec![EndpointState { url, error: None }],
         role: if index == 0 { Role::Leader } else { Role::Follower },
-        version: Some("callboard 0.1.0".to_owned()),
+        version: Some("callboard 0.9.0".to_owned()),
         read: Some(Ok(Duration::from_millis(1))),
         clock: Some(ClockOffset { at_least: -1.0, at_most: 1.0 }),
         ..MemberState::default()
@@ -82,7 +82,7 @@ fn check(change: impl Fn(&mut ClusterState), expected: &[&str]) {
 
 /// Stops a member.
 pub(super) fn stop(member: &mut MemberState) {
-    member.endpoints[0].error = Some("Connection refused".to_owned());
+    member.endpoints[0].error = Some(refused());
     let MemberState { id, name, is_learner, peer_urls, endpoints, .. } = member.clone();
     *member = MemberState { id, name, is_learner, peer_urls, endpoints, ..MemberState::default() };
 }
@@ -98,6 +98,10 @@ pub(super) fn disconnect(state: &mut ClusterState, gone: usize) {
             state.members[index].metrics = changed(&recorded(index), &[&line(index)]);
         }
     }
+}
+
+pub(super) fn refused() -> EndpointFailure {
+    EndpointFailureKind::Refused.with_message("Connection refused")
 }
 
 #[test]
@@ -167,7 +171,8 @@ fn unresponsive_members_are_reported_once() {
         |state| {
             stop(&mut state.members[2]);
             disconnect(state, 2);
-            let error = "remote error: tls: certificate required".to_owned();
+            let error = EndpointFailureKind::Tls(TlsFailure::CertificateRequired)
+                .with_message("remote error: tls: certificate required");
             state.members[2].endpoints[0].error = Some(error);
         },
         &["error: n3 is not responding: remote error: tls: certificate required; \
@@ -233,11 +238,13 @@ fn unfinished_membership_changes_are_reported() {
     );
     check(
         |state| {
-            state.members[1].version = Some("callboard 0.10.0".to_owned());
-            state.members[2].version = Some("callboard 0.9.0".to_owned());
+            state.members[1].version = Some("callboard 0.11.0".to_owned());
+            state.members[2].version = Some("callboard 0.10.0".to_owned());
         },
-        &["advice: members run different versions: callboard 0.1.0 on n1; callboard 0.9.0 on n3; \
-             callboard 0.10.0 on n2; n1,n3: systemctl restart callboard"],
+        &[
+            "advice: members run different versions: callboard 0.9.0 on n1; callboard 0.10.0 on n3; \
+             callboard 0.11.0 on n2; n1,n3: systemctl restart callboard",
+        ],
     );
 }
 
@@ -280,7 +287,7 @@ fn clocks_that_differ_are_reported() {
 fn misdirected_endpoints_are_reported() {
     let endpoint = |url: &str, error: &str| EndpointState {
         url: url.to_owned(),
-        error: Some(error.to_owned()),
+        error: Some(EndpointFailure::other(error)),
     };
     check(
         |state| {
@@ -442,15 +449,7 @@ fn problems_are_detected_from_metrics() {
         ),
         (&["callboard_audit_dropped_total 3"], "advice: the audit log on n2 has dropped 3 lines"),
         (
-            &["callboard_tls_reload_failures_total{of=\"client\"} 1"],
-            "warning: n2 rejected the new certificate files and still uses the old ones",
-        ),
-        (
-            &[
-                "callboard_tls_reload_failures_total 1",
-                "callboard_tls_reloads_total 1",
-                "callboard_tls_last_reload_failed 1",
-            ],
+            &["callboard_tls_last_reload_failed{of=\"client\"} 1"],
             "warning: n2 rejected the new certificate files and still uses the old ones",
         ),
         (
@@ -542,15 +541,15 @@ fn any_origin_is_reported_only_without_authentication() {
 #[test]
 fn an_unfinished_upgrade_names_the_version_to_install() {
     let mut state = cluster(&[]);
-    state.members[1].version = Some("callboard 0.2.0".to_owned());
+    state.members[1].version = Some("callboard 0.11.0".to_owned());
     let [problem] = &find(&state)[..] else { panic!("{:?}", described(&state)) };
     assert_eq!(
         problem.message,
-        "members run different versions: callboard 0.1.0 on n1 and n3; callboard 0.2.0 on n2"
+        "members run different versions: callboard 0.9.0 on n1 and n3; callboard 0.11.0 on n2"
     );
     assert_eq!(
         problem.explanation,
-        "Finish the rolling upgrade: install callboard 0.2.0 on n1 and n3, restarting one member at a time"
+        "Finish the rolling upgrade: install callboard 0.11.0 on n1 and n3, restarting one member at a time"
     );
 }
 

@@ -6,7 +6,10 @@ use super::{
     names,
     options::Activation,
 };
-use crate::cluster::{ClusterState, MemberState};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 const OPTION: &str = "v2-poll-first-event-only";
 
@@ -14,9 +17,12 @@ const OPTION: &str = "v2-poll-first-event-only";
 /// harmless for the others.
 pub fn rereads(state: &ClusterState) -> Vec<Problem> {
     let lacks_option = |member: &&MemberState| {
-        member.metrics.value("callboard_v2_poll_first_event_only").is_some_and(|value| value < 1.0)
+        member
+            .metrics
+            .value(metric_names::V2_POLL_FIRST_EVENT_ONLY)
+            .is_some_and(|value| value < 1.0)
     };
-    let mut affected = affected_members(&events(state, "callboard_v2_poll_rereads_total", None));
+    let mut affected = affected_members(&events(state, metric_names::V2_POLL_REREADS_TOTAL, None));
     affected.retain(lacks_option);
     if affected.is_empty() {
         return Vec::new();

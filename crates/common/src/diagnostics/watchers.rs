@@ -1,7 +1,7 @@
 //! Checks whether named watchers reject the state of their keys, and whether a change is on trial.
 
 use super::{Problem, Severity};
-use crate::{cluster::ClusterState, named_watchers::Verdict, trials::OPEN_TRIALS_METRIC};
+use crate::{cluster::ClusterState, metric_names, named_watchers::Verdict};
 
 /// The name of the check that reports a rejected change.
 pub const REJECTION_CHECK: &str = "change-rejected";
@@ -11,7 +11,7 @@ pub const REJECTION_CHECK: &str = "change-rejected";
 pub fn rejections(state: &ClusterState) -> Vec<Problem> {
     let members = state.members.iter();
     let mut counts =
-        members.flat_map(|it| it.metrics.by_label("callboard_named_watchers", "state"));
+        members.flat_map(|it| it.metrics.by_label(metric_names::NAMED_WATCHERS, "state"));
     if !counts.any(|(verdict, count)| verdict == Verdict::Rejected.name() && count > 0.0) {
         return Vec::new();
     }
@@ -24,7 +24,8 @@ pub fn rejections(state: &ClusterState) -> Vec<Problem> {
 
 /// A deployment is in progress. This is only advice, because the trial ends by itself.
 pub fn open_trials(state: &ClusterState) -> Vec<Problem> {
-    let mut counts = state.members.iter().filter_map(|it| it.metrics.value(OPEN_TRIALS_METRIC));
+    let mut counts =
+        state.members.iter().filter_map(|it| it.metrics.value(metric_names::OPEN_TRIALS));
     if !counts.any(|count| count > 0.0) {
         return Vec::new();
     }

@@ -9,7 +9,10 @@ use hyper::body::Incoming;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{Connection, upgraded_stream};
-use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress};
+use crate::{
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    tls::{Destination, Dialer, MaybeTlsStream, PeerAddress},
+};
 
 /// The maximum size of a response body in [`HttpClient::fetch`].
 const FETCH_BYTES_MAX: usize = 4 << 20;
@@ -44,6 +47,20 @@ pub enum HttpError {
     /// The response body exceeds this many bytes.
     #[error("the response exceeds {0} bytes")]
     TooLarge(usize),
+}
+
+impl From<HttpError> for EndpointFailure {
+    fn from(error: HttpError) -> EndpointFailure {
+        let kind = match &error {
+            HttpError::Connect(cause) => EndpointFailureKind::of_io(cause),
+            HttpError::Timeout(_) => EndpointFailureKind::NoResponse,
+            HttpError::Exchange(cause) => std::error::Error::source(cause)
+                .and_then(|cause| cause.downcast_ref())
+                .map_or(EndpointFailureKind::Other, EndpointFailureKind::of_io),
+            HttpError::Url(_) | HttpError::TooLarge(_) => EndpointFailureKind::Other,
+        };
+        kind.with_message(error)
+    }
 }
 
 /// An error of [`HttpClient::fetch`], whose message names the server.

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use serde_json::{Map, Value};
 
 pub use self::drains::{DRAINS_NAME, Drain, Drains};
+use crate::text::BYTE_ORDER_MARK;
 
 /// The default of the `services-prefix` option.
 pub const DEFAULT_PREFIX: &str = "/services/";
@@ -126,7 +127,7 @@ impl Instance {
             return Err(InstanceError::TooLarge(value.len()));
         }
         let text = str::from_utf8(value).map_err(|_| InstanceError::NotUtf8)?;
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = text.trim_start_matches(BYTE_ORDER_MARK).trim();
         let invalid_json = |error: serde_json::Error| InstanceError::InvalidJson(error.to_string());
         match text.as_bytes().first() {
             None => Err(InstanceError::Empty),

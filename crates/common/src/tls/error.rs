@@ -5,27 +5,93 @@ use std::{io, path::PathBuf, sync::Arc};
 use rustls::{
     AlertDescription, CertificateError, Error, OtherError, PeerMisbehaved, pki_types::ServerName,
 };
+use serde::{Deserialize, Serialize};
 
 use super::pem::PemError;
 
-/// Wraps the message for a rejected certificate in a rustls error.
+/// Why a TLS connection has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TlsFailure {
+    /// This side has rejected the other side's certificate.
+    Rejected {
+        reason: RejectionReason,
+        /// Whether it is a member's certificate from `callboard setup`.
+        is_from_setup: bool,
+    },
+    /// The server requires a client certificate.
+    CertificateRequired,
+    /// The server has revoked the client's certificate, or does not allow its name. Expiry, a wrong
+    /// clock and an unknown CA cause other alerts, except on servers that send `bad certificate`
+    /// for everything.
+    AccessDenied,
+    /// The server supports none of the offered application protocols.
+    NoApplicationProtocol,
+    /// The other side has sent any other alert.
+    OtherAlert,
+    Other,
+}
+
+/// Why this side has rejected a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RejectionReason {
+    Expired,
+    NotYetValid,
+    UnknownIssuer,
+    WrongHost,
+    Other,
+}
+
+impl TlsFailure {
+    /// Returns `None` if the connection failed in the network rather than in TLS.
+    pub fn of(error: &io::Error) -> Option<TlsFailure> {
+        let inner = error.get_ref()?;
+        if let Some(rejected) = inner.downcast_ref::<CertificateRejected>() {
+            return Some(rejected.failure);
+        }
+        Some(match inner.downcast_ref()? {
+            Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                presented,
+                ..
+            }) => {
+                let failure = presented.get(1).and_then(|json| serde_json::from_str(json).ok());
+                failure.unwrap_or(TlsFailure::Other)
+            }
+            Error::InvalidCertificate(CertificateError::Other(OtherError(reason))) => {
+                let rejected = reason.downcast_ref::<CertificateRejected>();
+                rejected.map_or(TlsFailure::Other, |rejected| rejected.failure)
+            }
+            Error::AlertReceived(alert) => match alert {
+                AlertDescription::CertificateRequired => TlsFailure::CertificateRequired,
+                AlertDescription::BadCertificate
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::AccessDenied => TlsFailure::AccessDenied,
+                AlertDescription::NoApplicationProtocol => TlsFailure::NoApplicationProtocol,
+                _ => TlsFailure::OtherAlert,
+            },
+            _ => TlsFailure::Other,
+        })
+    }
+}
+
+/// Wraps the message and the kind of a certificate's rejection in a rustls error.
 ///
 /// rustls derives the TLS alert from the error variant. This is the only variant that both sends
-/// `bad_certificate`, as Go does, and can carry a message. [`handshake_failure`] extracts it.
-pub(super) fn rejected_certificate(text: String) -> Error {
+/// `bad_certificate`, as Go does, and can carry data, which must be strings. [`handshake_failure`]
+/// and [`TlsFailure::of`] extract them.
+pub(super) fn rejected_certificate(message: String, failure: TlsFailure) -> Error {
     let expected = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED).to_owned();
+    let failure = serde_json::to_string(&failure).expect("the type has no maps");
     Error::InvalidCertificate(CertificateError::NotValidForNameContext {
         expected,
-        presented: vec![text],
+        presented: vec![message, failure],
     })
 }
 
 /// Like [`rejected_certificate`], but sends `certificate_unknown`. That tells a client that its access
 /// has not been withdrawn: a clock or a CA file may be wrong.
-pub(super) fn unverifiable_certificate(text: String) -> Error {
-    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(CertificateRejected(
-        text,
-    )))))
+pub(super) fn unverifiable_certificate(message: String, failure: TlsFailure) -> Error {
+    let rejected = CertificateRejected { message, failure };
+    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(rejected))))
 }
 
 /// Describes a failed handshake for the log. If this side rejected a certificate, the message says
@@ -35,7 +101,7 @@ pub fn handshake_failure(error: &io::Error) -> String {
         Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             presented,
             ..
-        })) => presented.concat(),
+        })) => presented.first().cloned().unwrap_or_default(),
         Some(Error::InvalidCertificate(CertificateError::Other(reason))) => reason.to_string(),
         Some(Error::AlertReceived(alert)) => format!("remote error: tls: {}", alert_text(*alert)),
         Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
@@ -49,15 +115,20 @@ pub fn handshake_failure(error: &io::Error) -> String {
 
 /// A certificate rejection by either side, with its log message.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct CertificateRejected(String);
+#[error("{message}")]
+struct CertificateRejected {
+    message: String,
+    failure: TlsFailure,
+}
 
 /// Replaces the message of a certificate error or TLS alert with that of [`handshake_failure`].
 pub(super) fn with_reason(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
         Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)) => {
-            io::Error::new(error.kind(), CertificateRejected(handshake_failure(&error)))
+            let message = handshake_failure(&error);
+            let failure = TlsFailure::of(&error).unwrap_or(TlsFailure::Other);
+            io::Error::new(error.kind(), CertificateRejected { message, failure })
         }
         _ => error,
     }
@@ -65,7 +136,7 @@ pub(super) fn with_reason(error: io::Error) -> io::Error {
 
 /// Returns whether a connection failed in TLS rather than in the network.
 pub fn is_tls_error(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<Error>() || inner.is::<CertificateRejected>())
+    TlsFailure::of(error).is_some()
 }
 
 /// Returns Go's message for an alert.
@@ -219,14 +290,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificate_errors_are_described_as_in_go() {
-        let described = |error: Error| with_reason(io::Error::other(error)).to_string();
-        let rejected = rejected_certificate("certificate \"a\" was rejected: expired".to_owned());
+    fn certificate_errors_are_described_as_in_go_and_keep_their_kind() {
+        let message = "certificate \"a\" was rejected: expired";
+        let expired =
+            TlsFailure::Rejected { reason: RejectionReason::Expired, is_from_setup: true };
+        let rejected = rejected_certificate(message.to_owned(), expired);
         let Error::InvalidCertificate(reason) = &rejected else { panic!("{rejected:?}") };
         assert_eq!(AlertDescription::from(reason.clone()), AlertDescription::BadCertificate);
-        assert_eq!(described(rejected), "certificate \"a\" was rejected: expired");
-        let alert = Error::AlertReceived(AlertDescription::BadCertificate);
-        assert_eq!(described(alert), "remote error: tls: bad certificate");
-        assert_eq!(described(Error::DecryptError), Error::DecryptError.to_string());
+        for (error, message, failure) in [
+            (rejected, message, expired),
+            (unverifiable_certificate(message.to_owned(), expired), message, expired),
+            (
+                Error::AlertReceived(AlertDescription::BadCertificate),
+                "remote error: tls: bad certificate",
+                TlsFailure::AccessDenied,
+            ),
+            (
+                Error::AlertReceived(AlertDescription::UnknownCA),
+                "remote error: tls: unknown certificate authority",
+                TlsFailure::OtherAlert,
+            ),
+            (Error::DecryptError, &Error::DecryptError.to_string(), TlsFailure::Other),
+        ] {
+            let error = with_reason(io::Error::other(error));
+            assert_eq!(error.to_string(), message);
+            assert_eq!(TlsFailure::of(&error), Some(failure), "{message}");
+        }
+        assert_eq!(TlsFailure::of(&io::Error::other("remote error: tls: bad certificate")), None);
     }
 }

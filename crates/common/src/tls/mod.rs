@@ -41,7 +41,8 @@ pub use client::client_config;
 pub use connections::{OpenConnections, TrackedTlsStream};
 pub use dialer::{Destination, Dialer, PeerAddress, is_plain_text};
 pub use error::{
-    CipherSuiteError, ContentError, SettingError, TlsError, handshake_failure, is_tls_error,
+    CipherSuiteError, ContentError, RejectionReason, SettingError, TlsError, TlsFailure,
+    handshake_failure, is_tls_error,
 };
 pub use expiry::{Holder, Lifetime, SETUP_MEMBER_PREFIX};
 pub use expiry_log::warn_of_expiry;

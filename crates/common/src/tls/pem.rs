@@ -9,6 +9,8 @@ use base64::{
 };
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
+use crate::text::{self, BYTE_ORDER_MARK, DecodeError};
+
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
     /// A block's contents are not valid base64.
@@ -35,6 +37,9 @@ pub enum PemError {
     /// The file has no PEM blocks. The field names the expected item.
     #[error("no {0} found: the file has no -----BEGIN line")]
     NoBlocks(&'static str),
+    /// The file has no PEM blocks, and cannot be decoded.
+    #[error(transparent)]
+    NotText(DecodeError),
     /// The file is a PKCS#12 archive.
     #[error(
         "the file is PKCS#12, not PEM; convert it with: openssl pkcs12 -nodes -in FILE -out NEW"
@@ -71,8 +76,10 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// Returns all blocks in a file, in order.
 pub fn blocks(bytes: &[u8]) -> Vec<Block> {
-    let text = text(bytes);
-    let is_blank = |c: char| c.is_whitespace() || c == '\u{feff}';
+    // As in RFC 7468 and etcd, any bytes may surround the blocks.
+    let (text, _) = text::decode_lossy(bytes);
+    // In a bundle of concatenated files, any block may follow a byte order mark.
+    let is_blank = |c: char| c.is_whitespace() || BYTE_ORDER_MARK.contains(c);
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_matches(is_blank)).peekable();
     let mut blocks = Vec::new();
     while let Some(line) = lines.next() {
@@ -100,19 +107,6 @@ pub fn blocks(bytes: &[u8]) -> Vec<Block> {
     blocks
 }
 
-/// Decodes a file as UTF-8, or as the UTF-16 that some Windows tools write.
-fn text(bytes: &[u8]) -> String {
-    let utf16 = |from_bytes: fn([u8; 2]) -> u16| {
-        let units = bytes.chunks_exact(2).map(|pair| from_bytes([pair[0], pair[1]]));
-        char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-    };
-    match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    }
-}
-
 /// Returns the error for a file that lacks `wanted`, describing what it contains instead. `convert`
 /// is the OpenSSL command that converts such an item from DER.
 fn missing(
@@ -133,6 +127,8 @@ fn missing(
         PemError::Pkcs12
     } else if start[0] == 0x30 {
         PemError::Der(convert)
+    } else if let Err(error) = text::decode(bytes) {
+        PemError::NotText(error)
     } else {
         PemError::NoBlocks(wanted)
     }
@@ -241,6 +237,7 @@ mod tests {
                 key(&labelled("RSA PRIVATE KEY").replace("MAM", "Proc-Type: 4,ENCRYPTED\n\nMAM")),
                 "openssl pkey -in FILE",
             ),
+            (der(b"-\0-\0-\0-\0-\0B\0"), "save the file as UTF-8"),
             (der(b"\x30\x03\x02\x01\x01"), "is DER, not PEM; convert it with: openssl pkey"),
             (
                 der(b"\x30\x82\x01\x01\x02\x01\x03\x30\x0b\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x01"),

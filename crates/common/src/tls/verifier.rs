@@ -16,12 +16,15 @@ use super::{
     TlsConfig,
     chain::{Purpose, TrustStore},
     der::parse_certificate,
-    error::{TlsError, rejected_certificate, unverifiable_certificate},
+    error::{
+        RejectionReason, TlsError, TlsFailure, rejected_certificate, unverifiable_certificate,
+    },
+    expiry::SETUP_MEMBER_PREFIX,
     identity::{AllowedNames, NameNotAllowed, identity_of},
     revocation::{CertificateId, RevocationList},
 };
 
-/// The reason for rejecting a certificate. `callboard doctor` recognizes parts of these messages.
+/// The reason for rejecting a certificate.
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
     #[error("{}", describe(.0, *.1))]
@@ -32,6 +35,18 @@ enum Rejection {
     Revoked(String),
     #[error(transparent)]
     NameNotAllowed(#[from] NameNotAllowed),
+}
+
+impl Rejection {
+    fn reason(&self) -> RejectionReason {
+        match self {
+            Rejection::Chain(ChainError::CertExpired { .. }, _) => RejectionReason::Expired,
+            Rejection::Chain(ChainError::CertNotValidYet { .. }, _) => RejectionReason::NotYetValid,
+            Rejection::Chain(ChainError::UnknownIssuer, _) => RejectionReason::UnknownIssuer,
+            Rejection::WrongHost { .. } => RejectionReason::WrongHost,
+            _ => RejectionReason::Other,
+        }
+    }
 }
 
 /// Verifies either server certificates or client certificates.
@@ -181,9 +196,12 @@ fn handshake_error(certificate: &CertificateDer<'_>, reason: &Rejection) -> Erro
         }
         Err(_) => format!("malformed certificate: {reason}"),
     };
+    let name = identity_of(certificate).and_then(|identity| identity.common_name);
+    let is_from_setup = name.is_some_and(|name| name.starts_with(SETUP_MEMBER_PREFIX));
+    let failure = TlsFailure::Rejected { reason: reason.reason(), is_from_setup };
     match reason {
-        Rejection::Chain(_, Purpose::Client) => unverifiable_certificate(text),
-        _ => rejected_certificate(text),
+        Rejection::Chain(_, Purpose::Client) => unverifiable_certificate(text, failure),
+        _ => rejected_certificate(text, failure),
     }
 }
 

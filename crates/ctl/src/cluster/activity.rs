@@ -165,7 +165,7 @@ impl ActivityClient {
             }
             StatusCode::BAD_REQUEST => Err(CommandError::failure(text())),
             StatusCode::NOT_FOUND => {
-                Err(unserved("it runs etcd, or a release of Callboard without this report".into()))
+                Err(unserved("it runs etcd, which does not have this report".into()))
             }
             _ => Err(unserved(text())),
         }

@@ -33,7 +33,7 @@ pub struct WaitOptions {
     pub timeout: Duration,
     /// Fail unless there are at least this many watchers (by default, one). With this option, the
     /// command does not wait for further watchers that a restarted member may have forgotten
-    #[arg(long, value_name = "N", requires = "wait")]
+    #[arg(long, value_name = "N", requires = "wait", hide_short_help = true)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     at_least: Option<u32>,
 }
@@ -135,10 +135,7 @@ impl DeliveryWait {
     ) -> Result<(), CommandError> {
         let (report, outcome) = self.run(context, parameters, revision as u64).await;
         outcome.map_err(|error| error.with_hint("the store has the change nevertheless"))?;
-        context.note(confirmation(
-            revision as u64,
-            report.map_or(0, |report| report.distinct_count()),
-        ));
+        context.note(confirmation(revision as u64, report.map_or(0, |report| report.distinct)));
         Ok(())
     }
 }
@@ -161,7 +158,7 @@ fn problems(report: &WatchersReport, revision: u64, at_least: Option<u32>) -> Ve
     let mut unavailable = report.unavailable.clone();
     // If all expected watchers are listed, a restart has lost none of them. The number proves
     // nothing about pollers that cannot be told apart, because one can be listed in place of another.
-    if at_least.is_some_and(|expected| report.distinct_count() >= expected as usize) {
+    if at_least.is_some_and(|expected| report.distinct >= expected as usize) {
         unavailable.retain(|member| !member.has_restarted());
     }
     let mut problems = missing_parts(&unavailable);
@@ -172,7 +169,7 @@ fn problems(report: &WatchersReport, revision: u64, at_least: Option<u32>) -> Ve
     if report.revision < revision {
         problems.push(format!("the member has only reached revision {}", report.revision));
     }
-    match report.distinct_count() {
+    match report.distinct {
         0 => problems.push("no watchers were found for these keys".to_owned()),
         total if total < at_least => {
             problems.push(format!("found {}, expected at least {at_least}", count_watchers(total)));

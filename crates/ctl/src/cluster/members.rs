@@ -3,7 +3,6 @@
 use callboard_client::{
     context::Context,
     error::CommandError,
-    output::go_quoted,
     rpc::{
         api::etcdserverpb::{Member, MemberListRequest},
         client::Client,
@@ -11,6 +10,7 @@ use callboard_client::{
     },
     settings::Program,
 };
+use callboard_common::quoting::go_quoted;
 
 /// Resolves an argument to a member ID. Accepts a hexadecimal ID or, when invoked as `callboard`, a
 /// member name. `message` builds etcdctl's error from the error text of Go's `strconv.ParseUint`.

@@ -1,7 +1,6 @@
 //! Fetches `/version` and `/metrics` from the members' client URLs.
 
 use std::{
-    fmt::Display,
     net::IpAddr,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -18,6 +17,7 @@ use callboard_client::{
 };
 use callboard_common::{
     cluster::{ClockOffset, Metrics, ProbeError, Unavailable},
+    endpoint_failure::EndpointFailure,
     http1::HttpClient,
     replica::is_replica,
     services::SkippedKey,
@@ -217,7 +217,9 @@ impl MetricsClient {
         if let Some(authorization) = authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
-        let request = request.body(Full::default()).map_err(request_error)?;
+        let request = request
+            .body(Full::default())
+            .map_err(|error| request_error(EndpointFailure::other(error)))?;
         let response = timeout(limit, self.http.send(address, request, None)).await;
         response.map_err(|_| ProbeError::Timeout(limit))?.map_err(request_error)
     }
@@ -230,9 +232,9 @@ pub(super) fn parse(page: &[u8]) -> Result<Metrics, ProbeError> {
 }
 
 /// Converts the error of a request, dropping a suffix such as ` (os error 111)`.
-pub(super) fn request_error(error: impl Display) -> ProbeError {
-    let message = error.to_string();
-    ProbeError::Request(message.split(" (os error").next().unwrap_or_default().to_owned())
+pub(super) fn request_error(error: impl Into<EndpointFailure>) -> ProbeError {
+    let EndpointFailure { kind, message } = error.into();
+    ProbeError::Request(kind.with_message(message.split(" (os error").next().unwrap_or_default()))
 }
 
 fn unix_time() -> f64 {

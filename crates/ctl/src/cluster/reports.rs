@@ -17,6 +17,8 @@ use callboard_common::{
         Alarm, ClockOffset, ClusterState, EndpointState, MemberState, Metrics, ProbeError, Role,
         certificates,
     },
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    metric_names,
     tls::PeerAddress,
 };
 
@@ -76,16 +78,17 @@ impl EndpointReport {
             return (Some(header.cluster_id), Some(header.member_id));
         }
         let metrics = self.metrics.as_ref().ok();
-        let id = metrics.and_then(|metrics| metrics.info("etcd_server_id", "server_id"));
+        let id =
+            metrics.and_then(|metrics| metrics.info(metric_names::ETCD_SERVER_ID, "server_id"));
         (None, id.and_then(|id| u64::from_str_radix(id, 16).ok()))
     }
 
     /// Returns the reason no server responded.
-    pub fn error(&self) -> Option<String> {
+    pub fn error(&self) -> Option<EndpointFailure> {
         match &self.status {
             Err(RpcError::Rejected { .. }) | Ok(_) => None,
             Err(error) if self.metrics.is_err() && self.version.is_none() => {
-                Some(cause(error).to_string())
+                Some(cause(error).into())
             }
             // Authentication is impossible without a leader.
             Err(_) => None,
@@ -97,7 +100,10 @@ impl EndpointReport {
 pub(super) fn cause(error: &RpcError) -> ProbeError {
     match error {
         RpcError::Timeout { .. } => ProbeError::Deadline,
-        error => request_error(error),
+        RpcError::Unreachable { attempts } if let Some((_, failure)) = attempts.last() => {
+            request_error(failure.clone())
+        }
+        error => request_error(EndpointFailure::other(error)),
     }
 }
 
@@ -137,14 +143,23 @@ pub(super) fn combine(
                 .members
                 .push(MemberState { id: id.unwrap_or_default(), ..MemberState::default() });
         }
-        let error = match (report.error(), id) {
-            (Some(error), _) => Some(error),
-            (None, _) if report.is_separate_store => Some(EndpointState::SEPARATE_STORE.to_owned()),
-            (None, _) if is_other_cluster => Some(EndpointState::OTHER_CLUSTER.to_owned()),
-            (None, _) if is_empty => Some(EndpointState::NO_DATA.to_owned()),
-            (None, Some(_)) if member.is_none() => Some(EndpointState::NOT_A_MEMBER.to_owned()),
-            (None, _) => None,
-        };
+        let error = report.error().or_else(|| {
+            let (kind, message) = if report.is_separate_store {
+                (
+                    EndpointFailureKind::SeparateStore,
+                    "it is a separate store with the same member ID",
+                )
+            } else if is_other_cluster {
+                (EndpointFailureKind::OtherCluster, "it belongs to a different cluster")
+            } else if is_empty {
+                (EndpointFailureKind::NoData, "it has not received any data")
+            } else if id.is_some() && member.is_none() {
+                (EndpointFailureKind::NotAMember, "it is not a member of the cluster")
+            } else {
+                return None;
+            };
+            Some(kind.with_message(message))
+        });
         // Several members may list the endpoint, although it reaches only one of them.
         let mut is_listed = false;
         for (index, other) in state.members.iter_mut().enumerate() {
@@ -155,7 +170,7 @@ pub(super) fn combine(
             let Some(endpoint) = endpoints.find(same) else { continue };
             endpoint.error = match member {
                 Some(member) if member != index => {
-                    Some("a different member responds at this address".to_owned())
+                    Some(EndpointFailure::other("a different member responds at this address"))
                 }
                 _ => error.clone(),
             };
@@ -276,8 +291,9 @@ mod tests {
     }
 
     fn unreachable_report(endpoint: &str) -> EndpointReport {
-        let attempts = vec![(endpoint.to_owned(), "Connection refused (os error 111)".to_owned())];
-        let error = RpcError::Unreachable { attempts };
+        let refused =
+            EndpointFailureKind::Refused.with_message("Connection refused (os error 111)");
+        let error = RpcError::unreachable(endpoint, refused);
         EndpointReport::new(endpoint.to_owned(), address(endpoint).unwrap(), Err(error))
     }
 

@@ -12,7 +12,7 @@ use callboard_client::rpc::{
     api::etcdserverpb::{MemberListRequest, StatusRequest},
     client::Client,
 };
-use callboard_common::cluster::SeparateStore;
+use callboard_common::{cluster::SeparateStore, metric_names};
 use futures_util::future::join_all;
 
 use super::{MetricsClient, reports::EndpointReport};
@@ -39,8 +39,11 @@ impl ServerProperties {
         };
         let process_start = async {
             let page = metrics.metrics(address, limit).await.ok()?;
-            let id = parse_id(page.info("etcd_server_id", "server_id")?)?;
-            Some((("start time", id), page.value("process_start_time_seconds")?.to_string()))
+            let id = parse_id(page.info(metric_names::ETCD_SERVER_ID, "server_id")?)?;
+            Some((
+                ("start time", id),
+                page.value(metric_names::PROCESS_START_TIME_SECONDS)?.to_string(),
+            ))
         };
         let revision = async {
             let status = client.call_endpoint(endpoint, StatusRequest {}, limit).await.ok()?;
@@ -126,7 +129,8 @@ fn ambiguous_reports<'a>(
 fn summarize(report: &EndpointReport) -> SeparateStore {
     let header = report.status.as_ref().ok().and_then(|status| status.header);
     let metrics = report.metrics.as_ref().ok();
-    let keys = metrics.and_then(|metrics| metrics.value("etcd_debugging_mvcc_keys_total"));
+    let keys =
+        metrics.and_then(|metrics| metrics.value(metric_names::ETCD_DEBUGGING_MVCC_KEYS_TOTAL));
     SeparateStore {
         endpoint: report.endpoint.clone(),
         revision: header.map(|header| header.revision),

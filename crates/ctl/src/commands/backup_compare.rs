@@ -14,7 +14,7 @@ use callboard_client::{
         server_error::ServerErrorKind,
     },
 };
-use callboard_common::cluster::Metrics;
+use callboard_common::{cluster::Metrics, metric_names};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
@@ -29,18 +29,15 @@ const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
 /// How much longer than the interval a change may take to reach the backup. It covers a leader change.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// Report how far a backup is behind the cluster
-#[derive(clap::Args, Debug)]
-#[command(after_help = "Examples:\n  callboard backup verify")]
-pub struct BackupCompareArgs {
-    /// The ID of the backup's cluster, in decimal
+/// A backup, as it is compared with the cluster.
+#[derive(Debug)]
+pub struct ComparedBackup {
+    /// The ID of the backup's cluster.
     pub cluster: u64,
-    /// The latest revision in the backup
+    /// The latest revision in the backup.
     pub revision: i64,
-    /// When that revision was made, in Unix nanoseconds
-    #[arg(long)]
+    /// When that revision was made, in Unix nanoseconds.
     pub made: Option<i64>,
-    #[arg(skip)]
     pub expectation: Expectation,
 }
 
@@ -66,7 +63,7 @@ enum StatusError {
 }
 
 /// Fails unless the backup meets its expectation, as far as a running cluster can tell.
-pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
+pub async fn run(context: &Context, args: ComparedBackup) -> Result<(), CommandError> {
     match args.expectation {
         Expectation::Nothing => {
             let header = compare(context, &args, false).await?;
@@ -89,7 +86,7 @@ pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), Comma
 }
 
 /// Adds to an error that the cluster has not confirmed the backup.
-fn unconfirmed(backup: &BackupCompareArgs, error: CommandError) -> CommandError {
+fn unconfirmed(backup: &ComparedBackup, error: CommandError) -> CommandError {
     let claim = match backup.expectation {
         Expectation::KeepsUp { .. } => "is current",
         _ => "reaches that time",
@@ -106,7 +103,7 @@ fn unconfirmed(backup: &BackupCompareArgs, error: CommandError) -> CommandError 
 /// may be verified after its cluster is gone.
 async fn compare(
     context: &Context,
-    backup: &BackupCompareArgs,
+    backup: &ComparedBackup,
     needs_confirmation: bool,
 ) -> Result<Option<ResponseHeader>, CommandError> {
     let is_required = needs_confirmation && is_cluster_specified(context);
@@ -139,7 +136,7 @@ async fn compare(
 
 fn report(
     context: &Context,
-    backup: &BackupCompareArgs,
+    backup: &ComparedBackup,
     cluster: &ResponseHeader,
 ) -> Result<(), CommandError> {
     context.output.write(format!("{}\n", describe(backup, cluster)).as_bytes())
@@ -148,7 +145,7 @@ fn report(
 /// Fails if the backup lacks changes up to `time`.
 async fn check_reaches(
     context: &Context,
-    backup: &BackupCompareArgs,
+    backup: &ComparedBackup,
     time: Timestamp,
 ) -> Result<(), CommandError> {
     if compare(context, backup, true).await?.is_none()
@@ -162,7 +159,7 @@ async fn check_reaches(
 /// Fails if the backup lacks a change that the leader should have uploaded by the time `listed`.
 async fn check_keeps_up(
     context: &Context,
-    backup: &BackupCompareArgs,
+    backup: &ComparedBackup,
     written: Timestamp,
     listed: Timestamp,
 ) -> Result<(), CommandError> {
@@ -187,13 +184,13 @@ async fn check_keeps_up(
 /// Returns how long a change may be missing from a working backup, given the members' metrics.
 fn delay_max(members: &[Metrics]) -> Duration {
     let has_stopped = |member: &Metrics| {
-        member.value("etcd_server_is_leader") == Some(1.0)
-            && member.value("callboard_backup_enabled") == Some(0.0)
+        member.value(metric_names::ETCD_SERVER_IS_LEADER) == Some(1.0)
+            && member.value(metric_names::BACKUP_ENABLED) == Some(0.0)
     };
     if members.iter().any(has_stopped) {
         return Duration::ZERO;
     }
-    let seconds = members.iter().filter_map(|it| it.value("callboard_backup_interval_seconds"));
+    let seconds = members.iter().filter_map(|it| it.value(metric_names::BACKUP_INTERVAL_SECONDS));
     let intervals = seconds.filter_map(|seconds| Duration::try_from_secs_f64(seconds).ok());
     intervals.fold(INTERVAL_DEFAULT, Duration::max).saturating_add(UPLOAD_TIME_MAX)
 }
@@ -220,14 +217,14 @@ async fn member_metrics(context: &Context) -> Vec<Metrics> {
 
 /// Whether the cluster has made the backup's last revision at another time or, if it cannot tell, has
 /// found that out earlier.
-async fn has_diverged(context: &Context, backup: &BackupCompareArgs) -> bool {
+async fn has_diverged(context: &Context, backup: &ComparedBackup) -> bool {
     let own = times(context, &[backup.revision]).await.remove(&backup.revision);
     // Changes that predate a restore have no time.
     let times = own.map(Timestamp::as_nanosecond).zip(backup.made.map(i128::from));
     match times.filter(|&(own, archived)| own != 0 && archived != 0) {
         Some((own, archived)) => own != archived,
         None => member_metrics(context).await.iter().any(|member| {
-            member.labelled("callboard_backup_problem", "reason", "unrelated") == Some(1.0)
+            member.labelled(metric_names::BACKUP_PROBLEM, "reason", "unrelated") == Some(1.0)
         }),
     }
 }
@@ -240,7 +237,7 @@ pub async fn is_complete(
     revision: i64,
     time: Timestamp,
 ) -> Option<bool> {
-    let backup = BackupCompareArgs { cluster, revision, made: None, expectation: <_>::default() };
+    let backup = ComparedBackup { cluster, revision, made: None, expectation: <_>::default() };
     covers(context, &backup, time).await.ok()
 }
 
@@ -248,7 +245,7 @@ pub async fn is_complete(
 /// it. Fails if the cluster does not continue the backup.
 async fn next_change(
     context: &Context,
-    backup: &BackupCompareArgs,
+    backup: &ComparedBackup,
 ) -> Result<(ResponseHeader, Option<Timestamp>), CommandError> {
     // This is linearizable. The status of an isolated member could be as stale as the backup.
     let revisions = vec![backup.revision.saturating_add(1)];
@@ -265,7 +262,7 @@ async fn next_change(
 /// Like [`is_complete`], but returns the reason if the cluster cannot tell.
 async fn covers(
     context: &Context,
-    backup: &BackupCompareArgs,
+    backup: &ComparedBackup,
     time: Timestamp,
 ) -> Result<bool, CommandError> {
     let (header, next) = next_change(context, backup).await?;
@@ -312,7 +309,7 @@ async fn latest_header(context: &Context) -> Result<ResponseHeader, StatusError>
     headers.into_iter().max_by_key(|header| header.revision).ok_or(error)
 }
 
-fn describe(backup: &BackupCompareArgs, cluster: &ResponseHeader) -> String {
+fn describe(backup: &ComparedBackup, cluster: &ResponseHeader) -> String {
     let (current, id) = (cluster.revision, cluster.cluster_id);
     if id != backup.cluster {
         return format!(
@@ -348,7 +345,7 @@ mod tests {
         ] {
             let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
             let expectation = Expectation::Nothing;
-            let backup = BackupCompareArgs { cluster: 10, revision: 5, made: None, expectation };
+            let backup = ComparedBackup { cluster: 10, revision: 5, made: None, expectation };
             let text = describe(&backup, &header);
             assert!(text.contains(expected), "{text}");
         }

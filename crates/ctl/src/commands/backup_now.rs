@@ -9,13 +9,8 @@ use callboard_client::{
 
 use crate::cluster::members;
 
-/// Take a full backup now
-#[derive(clap::Args, Debug)]
-#[command(after_help = "Examples:\n  callboard backup now")]
-pub struct BackupNowArgs {}
-
 /// Runs the command.
-pub async fn run(context: &Context, _args: BackupNowArgs) -> Result<(), CommandError> {
+pub async fn run(context: &Context) -> Result<(), CommandError> {
     let client = context.client().await?;
     let timeout = context.global.command_timeout();
     // The leader may not be among the configured endpoints.

@@ -1,16 +1,11 @@
 //! The last step of `callboard backup restore --only`: makes a prefix in the running cluster match
 //! its contents at the restore point.
 
-use std::{
-    fs,
-    io::{self, IsTerminal as _},
-    path::PathBuf,
-};
+use std::io::{self, IsTerminal as _};
 
 use bytes::Bytes;
 use callboard_client::{context::Context, error::CommandError, output::shown};
 use jiff::Timestamp;
-use prost::Message as _;
 
 use super::backup_compare;
 use crate::keys::{
@@ -22,74 +17,40 @@ use crate::keys::{
 };
 
 /// A prefix at the restore point. The server crate reads it from the backup.
-#[derive(Clone, PartialEq, prost::Message)]
+#[derive(Default)]
 pub struct PrefixContents {
     /// The prefix, which ends with a slash.
-    #[prost(bytes = "bytes", tag = "1")]
     pub prefix: Bytes,
     /// The permanent keys, sorted.
-    #[prost(message, repeated, tag = "2")]
     pub keys: Vec<RestoredKey>,
     /// The keys that had a lease or a TTL. They are neither restored nor deleted.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
     pub leased: Vec<Bytes>,
     /// The permanent v2 directories that contain no permanent key, parents first.
-    #[prost(bytes = "bytes", repeated, tag = "4")]
     pub directories: Vec<Bytes>,
 }
 
 /// A key and its value at the restore point.
-#[derive(Clone, PartialEq, prost::Message)]
 pub struct RestoredKey {
-    #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
 
-/// Restore a prefix from the contents of a backup
-#[derive(clap::Args, Debug)]
-#[command(after_help = "Examples:\n  callboard backup restore --only /app/")]
-pub struct BackupPrefixArgs {
-    /// The contents of the prefix
-    file: PathBuf,
-    #[command(flatten)]
-    options: PrefixOptions,
-}
-
 /// How a prefix is restored.
-#[derive(clap::Args, Debug)]
 pub struct PrefixOptions {
-    /// Show the differences without applying them
-    #[arg(long)]
+    /// Whether to show the differences without applying them.
     pub dry_run: bool,
-    /// Do not prompt for confirmation
-    #[arg(long, short)]
+    /// Whether to skip the prompt for confirmation.
     pub yes: bool,
-    /// Leave out the keys that were permanent, but now have a lease or a TTL
-    #[arg(long)]
+    /// Whether to leave out the keys that were permanent, but now have a lease or a TTL.
     pub ignore_expiry: bool,
-    /// The contents may predate the requested restore point, and the user has not accepted that
-    #[arg(long)]
+    /// The contents may predate the requested restore point, and the user has not accepted that.
     pub unconfirmed_earlier: bool,
-    /// The requested time, if it is after the end of the backup
-    #[arg(long)]
+    /// The requested time, if it is after the end of the backup.
     pub until: Option<Timestamp>,
-    /// With --until, the ID of the backup's cluster, in decimal
-    #[arg(long, default_value_t)]
+    /// The ID of the backup's cluster.
     pub backup_cluster: u64,
-    /// With --until, the latest revision in the backup
-    #[arg(long, default_value_t)]
+    /// The latest revision in the backup.
     pub backup_revision: i64,
-}
-
-/// Runs the command.
-pub async fn run(context: &Context, args: BackupPrefixArgs) -> Result<(), CommandError> {
-    let file =
-        fs::read(&args.file).map_err(|error| CommandError::io(args.file.display(), &error))?;
-    let contents = PrefixContents::decode(Bytes::from(file));
-    let contents = contents.map_err(|error| CommandError::input(error.to_string()))?;
-    restore(context, &contents, &args.options).await
 }
 
 /// Restores the prefix. As with `apply`, exit status 2 means that a dry run found differences.

@@ -3,12 +3,18 @@
 use std::time::Duration;
 
 use callboard_client::{
-    context::Context, error::CommandError, input::arguments::parse_number, progress::Progress,
-    rpc::api::etcdserverpb::CompactionRequest, settings::Program,
+    context::Context,
+    error::CommandError,
+    input::arguments::parse_number,
+    progress::Progress,
+    rpc::{api::etcdserverpb::CompactionRequest, server_error::ServerErrorKind},
+    settings::Program,
 };
 
 /// The timeout for physically removing the history from disk.
 const PHYSICAL_TIMEOUT: Duration = Duration::from_hours(1);
+const COMPACTED_HINT: &str =
+    "this revision needs no compaction; the members and `track --purge` compact by themselves";
 
 /// Discard the history before a revision
 #[derive(clap::Args, Debug)]
@@ -42,7 +48,13 @@ pub async fn run(context: &Context, args: CompactionArgs) -> Result<(), CommandE
     }
     let progress = Progress::waiting(context, "compacting the history");
     let request = CompactionRequest { revision, physical: args.physical };
-    context.client().await?.call(request, limit).await?;
+    context.client().await?.call(request, limit).await.map_err(|error| {
+        let error = CommandError::from(error);
+        if error.server_error == Some(ServerErrorKind::Compacted) {
+            return error.with_hint(COMPACTED_HINT);
+        }
+        error
+    })?;
     drop(progress);
     context.output.write(format!("compacted revision {revision}\n").as_bytes())
 }

@@ -11,8 +11,9 @@ use crate::{
 
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub struct DeploymentArgs {
-    /// Wait until the change has been written to the connection of every watcher of its keys
-    #[arg(long, group = "wait")]
+    /// Wait until the change has been written to the connection of every watcher of its keys. To know
+    /// that programs have applied it, use --applied-by instead
+    #[arg(long, group = "wait", hide_short_help = true)]
     pub wait_for_watchers: bool,
     /// Wait until all named watchers, or this many, have applied the change. Fail as soon as one
     /// rejects it

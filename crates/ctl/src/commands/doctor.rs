@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    input::quoting::shell_quoted,
     output::{Report, Table, Text, TextColor, shown, to_json},
     rpc::api::{
         callboardpb::GetClusterVersionRequest,
@@ -17,6 +16,8 @@ use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
     cluster::{ExposedKey, MemberState},
     diagnostics::{self, Problem, REJECTION_CHECK, RepairStep, Severity},
+    metric_names,
+    quoting::shell_quoted,
     sizes::format_size,
 };
 use serde::Serialize;
@@ -70,7 +71,7 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         measure_changes(&mut state, &metrics).await;
     }
     if let Some(member) = state.members.iter().find(|member| {
-        member.metrics.value("callboard_services_skipped_keys").is_some_and(|keys| keys > 0.0)
+        member.metrics.value(metric_names::SERVICES_SKIPPED_KEYS).is_some_and(|keys| keys > 0.0)
     }) {
         let skipped =
             metrics.skipped_services(member.endpoint(), context.global.dial_timeout).await;
@@ -78,7 +79,7 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     }
     let is_open = |(_, ranges)| ranges > 0.0;
     if state.members.iter().any(|member| {
-        member.metrics.by_label("callboard_auth_anonymous_ranges", "access").any(is_open)
+        member.metrics.by_label(metric_names::AUTH_ANONYMOUS_RANGES, "access").any(is_open)
     }) {
         // Only root may see the ranges, and the problem is reported without them too.
         let guest = context.call(AuthRoleGetRequest { role: "guest".to_owned() }).await;
@@ -173,7 +174,7 @@ async fn name_rejections(client: &ActivityClient, problems: &mut Vec<Problem>) {
     let Some(index) = problems.iter().position(|it| it.check == REJECTION_CHECK) else { return };
     let target = format!("/watchers?prefix=&limit={REJECTIONS_SHOWN_MAX}");
     let Ok(report) = client.watchers(&target).await else { return };
-    let Some(named) = report.named else { return };
+    let named = report.named;
     if named.rejected == 0 && report.unavailable.is_empty() {
         problems.remove(index);
         return;

@@ -27,6 +27,7 @@ use callboard_client::{
         supervisor,
     },
 };
+use callboard_common::text::{BYTE_ORDER_MARK, decode};
 use similar::TextMerge;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -263,8 +264,6 @@ struct EditFormat {
     is_pretty_printed: bool,
 }
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
 impl EditFormat {
     fn of(key_value: Option<&KeyValue>) -> Result<EditFormat, CommandError> {
         let Some(KeyValue { key, value, .. }) = key_value else { return Ok(EditFormat::default()) };
@@ -302,11 +301,11 @@ impl EditFormat {
     }
 
     /// Converts edited text back to a value, removing what editors add automatically.
-    fn to_value(self, text: &[u8]) -> Vec<u8> {
-        let Ok(text) = str::from_utf8(text) else { return text.to_vec() };
-        let mut text = text.to_owned();
-        if !self.has_byte_order_mark && text.starts_with(BYTE_ORDER_MARK) {
-            text.remove(0);
+    fn to_value(self, file: &[u8]) -> Vec<u8> {
+        let Ok(text) = decode(file) else { return file.to_vec() };
+        let mut text = text.into_owned();
+        if self.has_byte_order_mark && file.starts_with(BYTE_ORDER_MARK.as_bytes()) {
+            text.insert_str(0, BYTE_ORDER_MARK);
         }
         if !self.has_carriage_returns && text.lines().count() == text.matches("\r\n").count() {
             text = text.replace("\r\n", "\n");
@@ -322,11 +321,11 @@ impl EditFormat {
 
     /// Describes a likely mistake in a new value.
     fn problem(self, value: &[u8]) -> Option<&'static str> {
-        let Ok(text) = str::from_utf8(value) else { return Some("is not UTF-8") };
+        let Ok(text) = decode(value) else { return Some("is not UTF-8 text") };
         if text.lines().any(|line| line.starts_with(CONFLICT_MARKER)) {
             return Some("still contains conflict markers (<<<<<<<)");
         }
-        (self.is_json && !text.is_empty() && !is_document(text))
+        (self.is_json && !text.is_empty() && !is_document(&text))
             .then_some("is no longer valid JSON")
     }
 }
@@ -410,11 +409,13 @@ mod tests {
             ("a\n", "b", "b"),
             ("", "\n", ""),
             ("a\nb\n", "\u{feff}a\r\nc\r\n", "a\nc\n"),
+            ("\u{feff}a", "\u{feff}b\n", "\u{feff}b"),
             ("a\r\n", "b\r\n", "b\r\n"),
         ] {
             let value = format_of(before).to_value(text.as_bytes());
             assert_eq!(String::from_utf8(value).unwrap(), after, "{before:?} {text:?}");
         }
+        assert_eq!(format_of("a").to_value(b"\xff\xfeb\0\n\0"), b"b", "saved as UTF-16");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use callboard_client::{
     },
     settings::Format,
 };
+use callboard_common::endpoint_failure::EndpointFailure;
 use futures_util::stream;
 use tokio::time::timeout;
 
@@ -214,7 +215,7 @@ async fn read_stream(
     }
     let (client, limit) = (context.client().await?, context.global.command_timeout());
     let endpoint = client.wait_for_endpoint(limit).await?;
-    let attempts = vec![(endpoint.to_owned(), "the stream has stalled".to_owned())];
+    let attempts = vec![(endpoint.to_owned(), EndpointFailure::other("the stream has stalled"))];
     let timed_out = |_| RpcError::Timeout { attempts: attempts.clone(), after: limit };
     let chunks = timeout(limit, client.stream_from(endpoint, stream::iter([request])));
     let (mut chunks, mut all) = (chunks.await.map_err(timed_out)??, RangeResponse::default());

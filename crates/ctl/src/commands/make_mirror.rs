@@ -26,6 +26,7 @@ use callboard_client::{
     },
     settings::{GlobalArgs, Program},
 };
+use callboard_common::error_messages;
 use prost::Message as _;
 use tokio::time::sleep;
 
@@ -237,7 +238,7 @@ impl Mirror<'_> {
                 .set_message(format!("{count} changes copied, up to date at revision {revision}"));
             let response = watcher.next().await?;
             if response.compact_revision != 0 {
-                let message = "etcdserver: mvcc: required revision has been compacted";
+                let message = error_messages::COMPACTED;
                 self.next_revision.set(0); // there is no revision to resume from
                 return Err(CommandError::failure(message).with_hint(
                     "run the command without --rev to copy all keys again; keys that were deleted \

@@ -76,12 +76,6 @@ pub enum Command {
     Alarm(alarm::AlarmArgs),
     Defrag(defrag::DefragArgs),
     MoveLeader(move_leader::MoveLeaderArgs),
-    #[command(hide = true, name = "backup-now")]
-    BackupNow(backup_now::BackupNowArgs),
-    #[command(hide = true)]
-    BackupCompare(backup_compare::BackupCompareArgs),
-    #[command(hide = true)]
-    BackupRestorePrefix(backup_prefix::BackupPrefixArgs),
     Snapshot(snapshot::SnapshotArgs),
     MakeMirror(make_mirror::MakeMirrorArgs),
     Migrate(callboard_migrate::MigrateArgs),
@@ -94,8 +88,6 @@ pub enum Command {
     Role(role::RoleArgs),
     Auth(auth::AuthArgs),
     Ls(ls::LsArgs),
-    // `track` would make this abbreviation ambiguous.
-    #[command(alias = "tr")]
     Tree(tree::TreeArgs),
     Cp(cp::CpArgs),
     Mv(mv::MvArgs),
@@ -114,8 +106,6 @@ pub enum Command {
     Status(status::StatusArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
-    // `cluster-version` would make this abbreviation ambiguous.
-    #[command(alias = "cl")]
     Clients(clients::ClientsArgs),
     Usage(usage::UsageArgs),
     Watchers(watchers::WatchersArgs),
@@ -175,9 +165,6 @@ pub fn run(context: &Context, command: Command) -> LocalBoxFuture<'_, Result<(),
         Command::Alarm(args) => Box::pin(alarm::run(context, args)),
         Command::Defrag(args) => Box::pin(defrag::run(context, args)),
         Command::MoveLeader(args) => Box::pin(move_leader::run(context, args)),
-        Command::BackupNow(args) => Box::pin(backup_now::run(context, args)),
-        Command::BackupCompare(args) => Box::pin(backup_compare::run(context, args)),
-        Command::BackupRestorePrefix(args) => Box::pin(backup_prefix::run(context, args)),
         Command::Snapshot(args) => Box::pin(snapshot::run(context, args)),
         Command::MakeMirror(args) => Box::pin(make_mirror::run(context, args)),
         Command::Migrate(args) => callboard_migrate::run(context, args),

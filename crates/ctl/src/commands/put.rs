@@ -43,7 +43,6 @@ Examples:
   callboard put /app/greeting hello
   callboard put /services/web/1 10.0.0.5:8080 --ttl 10s
   callboard put /app/config < config.yaml
-  callboard put /app/mode fast --wait-for-watchers --at-least 3
   callboard put /app/port 8080 --applied-by all --revert-on-failure
   callboard put /app/offset -- -5")]
 #[command(override_usage = "callboard put [OPTIONS] <KEY> [VALUE]")]
@@ -99,7 +98,7 @@ impl PutArgs {
         Ok(PutRequest {
             key,
             value,
-            lease: parse_lease_id(&self.lease, accepts_decimal_lease)?,
+            lease: parse_lease_id("lease ID", &self.lease, accepts_decimal_lease)?,
             prev_kv: self.prev_kv,
             ignore_value: self.ignore_value,
             ignore_lease: self.ignore_lease,
@@ -121,7 +120,7 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
             return Err(CommandError::arguments(message));
         }
         Some(_) => {}
-        None => request.lease = resolve_lease_id(context, &args.lease).await?,
+        None => request.lease = resolve_lease_id(context, "lease ID", &args.lease).await?,
     }
     let keys = key_parameter(&request.key);
     let is_detaching = args.ttl.is_none()

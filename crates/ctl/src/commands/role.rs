@@ -8,7 +8,7 @@ use callboard_client::{
     error::CommandError,
     input::arguments::{exactly, to_bytes},
     output::{
-        Report, Table, Text, go_quoted,
+        Report, Table, Text,
         responses::{Confirmation, header_fields},
         shown, to_json,
     },
@@ -21,6 +21,7 @@ use callboard_client::{
         },
     },
 };
+use callboard_common::quoting::go_quoted;
 use prost::Message as _;
 
 use crate::keys::range::{NO_END, prefix_end};
@@ -201,7 +202,7 @@ async fn revoke(
 }
 
 /// Returns the ends of a role's ranges that start at the empty key. They cannot be granted, but
-/// releases before 0.4.0 converted them from etcd.
+/// data that releases before 0.4.0 have converted from etcd can have them.
 pub(super) async fn empty_key_ranges(
     context: &Context,
     role: &str,

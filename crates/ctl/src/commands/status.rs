@@ -8,10 +8,10 @@ use callboard_client::{
     output::{Report, Table, Text, TextColor, to_json},
 };
 use callboard_common::{
-    cluster::{
-        ClusterJson, ClusterState, EndpointState, MemberState, Role, format_lag, format_time,
-    },
+    cluster::{ClusterJson, ClusterState, MemberState, Role, format_lag, format_time},
     diagnostics::{self, Problem, SNAPSHOT_CHECK, Severity},
+    endpoint_failure::EndpointFailureKind,
+    metric_names,
     sizes::format_size,
 };
 
@@ -93,7 +93,8 @@ impl Overview<'_> {
         let others = self.state.other_endpoints.iter().map(|endpoint| {
             let mut row = vec![String::new(); headings.len()];
             "?".clone_into(&mut row[0]);
-            let is_separate = endpoint.error.as_deref() == Some(EndpointState::SEPARATE_STORE);
+            let kind = endpoint.error.as_ref().map(|error| error.kind);
+            let is_separate = kind == Some(EndpointFailureKind::SeparateStore);
             let role = if is_separate { "separate store" } else { Role::Down.name() };
             role.clone_into(&mut row[1]);
             row[headings.len() - 1].clone_from(&endpoint.url);
@@ -154,7 +155,9 @@ impl Overview<'_> {
         if is_known {
             parts.push(format!("revision {}", state.revision));
         }
-        let keys = |member: &MemberState| member.metrics.value("etcd_debugging_mvcc_keys_total");
+        let keys = |member: &MemberState| {
+            member.metrics.value(metric_names::ETCD_DEBUGGING_MVCC_KEYS_TOTAL)
+        };
         parts.extend(state.members.iter().find_map(keys).map(|keys| format!("{keys} keys")));
         parts.extend(state.leases.map(|leases| format!("{leases} leases")));
         let auth = |is_on| if is_on { "authentication on" } else { "authentication off" };
@@ -232,7 +235,10 @@ impl Report for Overview<'_> {
             text.field("Size", member.db_size.unwrap_or_default());
             text.field("Quota", member.quota.unwrap_or_default());
             text.quoted_field("Endpoint", member.endpoint().as_bytes());
-            text.quoted_field("Error", member.error().unwrap_or_default().as_bytes());
+            text.quoted_field(
+                "Error",
+                member.error().map_or("", |error| &error.message).as_bytes(),
+            );
             if member.is_replica() {
                 text.field("ReplicaLag", state.replica_lag(member).unwrap_or(f64::INFINITY));
             }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    input::{arguments::exactly, password, quoting::shell_quoted},
+    input::{arguments::exactly, password},
     output::{Report, Text, responses::Confirmation, to_json},
     rpc::RpcError,
     rpc::api::{
@@ -20,6 +20,7 @@ use callboard_client::{
     },
     settings::Program,
 };
+use callboard_common::quoting::shell_quoted;
 use prost::Message as _;
 use tonic::Code;
 

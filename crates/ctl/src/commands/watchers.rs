@@ -36,8 +36,7 @@ use crate::cluster::{
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard watchers /app/
-  callboard watchers /app/ --wait-for 1200 --timeout 30s --at-least 3
-  callboard put /app/mode fast --wait-for-watchers    # writes and waits")]
+  callboard put /app/mode fast --applied-by all    # writes, and waits for the named watchers")]
 pub struct WatchersArgs {
     /// The prefix of the keys. An empty one selects all keys
     prefix: OsString,
@@ -67,7 +66,7 @@ pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandErr
             context.print(&WatcherList(&report))?;
         }
         Some(report) if outcome.is_ok() => {
-            let line = delivery::confirmation(revision, report.distinct_count()) + "\n";
+            let line = delivery::confirmation(revision, report.distinct) + "\n";
             context.output.write(line.as_bytes())?;
         }
         _ => {}
@@ -159,12 +158,13 @@ impl Report for WatcherList<'_> {
             (_, 0) => format!("{watchers}{scope}, all current at revision {revision}."),
             (_, behind) => format!("{watchers}{scope}, {behind} behind at revision {revision}."),
         });
-        if let Some(distinct) = self.0.distinct.filter(|distinct| *distinct < self.0.total) {
+        let WatchersReport { total, distinct, named, .. } = self.0;
+        if distinct < total {
             text.line(&format!(
                 "Some belong to the same process, so --at-least counts {distinct}."
             ));
         }
-        if let Some(named) = self.0.named.as_ref().filter(|named| named.total() > 0) {
+        if named.total() > 0 {
             text.line("");
             text.table(&named_table(named), |heading, content| {
                 (heading == "State" && content.starts_with("rejected")).then_some(TextColor::Red)

@@ -130,7 +130,7 @@ pub async fn to_delete(
     if keys.is_empty() {
         return Ok(Vec::new());
     }
-    let lifetimes = Lifetimes::read_for_deletion(context, range_of(folder), &keys).await?;
+    let lifetimes = Lifetimes::read(context, range_of(folder)).await?;
     let (mut changes, mut in_directories) = (Vec::new(), 0);
     for keys in keys.chunks(OPERATIONS_MAX) {
         for before in read_keys(context, keys.iter().cloned(), 0).await?.into_iter().flatten() {

@@ -1,21 +1,17 @@
 //! Reads and creates directories through the v2 API.
 
-use std::collections::BTreeSet;
-
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
     output::shown,
-    progress::Progress,
     rpc::{client::Client, endpoints::address_of, http_client, tls::is_secure_by_default},
 };
 use callboard_common::{
     http1::{HttpClient, HttpError},
     percent::encode_path,
 };
-use futures_util::{StreamExt as _, stream};
 use http::{Method, Request, StatusCode, header};
 use http_body_util::Full;
 
@@ -23,14 +19,6 @@ use http_body_util::Full;
 const KEY_NOT_FOUND: i64 = 100;
 const NOT_A_DIRECTORY: i64 = 104;
 const NODE_EXISTS: i64 = 105;
-/// The statuses of a member that is overloaded or has no leader.
-const TEMPORARY_FAILURES: [StatusCode; 3] = [
-    StatusCode::TOO_MANY_REQUESTS,
-    StatusCode::INTERNAL_SERVER_ERROR,
-    StatusCode::SERVICE_UNAVAILABLE,
-];
-/// The number of directories that are read at a time.
-const PARALLEL_READS: usize = 32;
 
 /// The v2 API of the endpoint that serves a command's keys.
 pub struct Directories<'a> {
@@ -39,21 +27,12 @@ pub struct Directories<'a> {
     http: HttpClient,
 }
 
-/// The body of a v2 response. It has either an error or a node.
+/// The error in the body of a v2 response, if there is one.
 #[derive(Default, serde::Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct V2Response {
     error_code: i64,
     message: String,
-    node: V2Node,
-}
-
-/// A node without its children.
-#[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct V2Node {
-    dir: bool,
-    expiration: Option<String>,
 }
 
 impl Directories<'_> {
@@ -62,51 +41,6 @@ impl Directories<'_> {
         let (client, http) =
             (context.client().await?, http_client::from_settings(&context.global)?);
         Ok(Directories { context, client, http })
-    }
-
-    /// Returns those of `paths` that are directories with a TTL. Warns if the endpoint gives no
-    /// access to the v2 API.
-    pub async fn with_ttl(&self, paths: BTreeSet<Bytes>) -> Result<BTreeSet<Bytes>, CommandError> {
-        let progress = Progress::counting(self.context, paths.len() as u64, "Reading directories");
-        let mut responses = stream::iter(paths)
-            .map(async |path| (self.send(Method::GET, &path, "quorum=true").await, path))
-            .buffer_unordered(PARALLEL_READS);
-        let (mut expiring, mut failure) = (BTreeSet::new(), None);
-        while let Some((response, path)) = responses.next().await {
-            progress.add(1);
-            let cause = match response {
-                Ok((status, V2Response { node, .. })) if status.is_success() => {
-                    expiring.extend((node.dir && node.expiration.is_some()).then_some(path));
-                    continue;
-                }
-                // The v2 API is disabled.
-                Ok((StatusCode::NOT_FOUND, V2Response { error_code: 0, .. })) => break,
-                Ok((_, V2Response { error_code: KEY_NOT_FOUND | NOT_A_DIRECTORY, .. })) => continue,
-                Ok((status, _)) if TEMPORARY_FAILURES.contains(&status) => {
-                    return Err(unread(&path, status));
-                }
-                Err(cause @ HttpError::Timeout(_)) => return Err(unread(&path, cause)),
-                // A user may lack the permission for the parents of a folder.
-                Ok((status @ StatusCode::UNAUTHORIZED, _)) => {
-                    failure = Some((path, status.to_string()));
-                    continue;
-                }
-                // The endpoint may serve only gRPC.
-                Ok((status, _)) => status.to_string(),
-                Err(cause) => cause.to_string(),
-            };
-            failure = Some((path, cause));
-            break;
-        }
-        drop(progress);
-        if let Some((path, cause)) = failure {
-            self.context.note(format_args!(
-                "warning: cannot read the directory {} ({cause}), so the deletions may include \
-                 keys in v2 directories with a TTL",
-                shown(&path)
-            ));
-        }
-        Ok(expiring)
     }
 
     /// Returns the paths that do not exist, or `None` if the v2 API is disabled.
@@ -159,11 +93,6 @@ impl Directories<'_> {
         let response = self.http.send(&address, request, Some(global.command_timeout())).await?;
         Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
     }
-}
-
-fn unread(path: &[u8], cause: impl std::fmt::Display) -> CommandError {
-    CommandError::failure(format!("cannot read the directory {}: {cause}", shown(path)))
-        .with_hint("nothing was written; run the command again, or raise --command-timeout")
 }
 
 fn failed(path: &[u8], cause: impl std::fmt::Display) -> CommandError {

@@ -1,4 +1,4 @@
-//! Calls the RPCs that etcd and earlier releases lack.
+//! Calls the RPCs that etcd or the previous release lacks.
 
 use callboard_client::{
     context::Context,

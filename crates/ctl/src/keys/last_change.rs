@@ -143,7 +143,7 @@ fn is_full(transaction: &[KeyChange], next: &KeyChange, limits: WriteLimits) -> 
     is_near(count, limits.operations)
         // `mv` writes half of its keys in another folder.
         || (count == half && count > 1)
-        // Earlier releases use etcd's default.
+        // The history can have changes by commands that were limited to etcd's default.
         || count == WriteLimits::ETCD.operations
         || is_near(request_bytes(limits, &writes), limits.bytes)
 }

@@ -9,9 +9,13 @@ use callboard_client::{
 
 /// Returns the lease that `text` names. If it is valid in both notations, it is hexadecimal, unless
 /// only the decimal reading is an existing lease. As `etcdctl`, it is always hexadecimal.
-pub async fn resolve_lease_id(context: &Context, text: &str) -> Result<i64, CommandError> {
+pub async fn resolve_lease_id(
+    context: &Context,
+    name: &str,
+    text: &str,
+) -> Result<i64, CommandError> {
     let accepts_decimal = !context.global.is_etcdctl;
-    let id = parse_lease_id(text, accepts_decimal)?;
+    let id = parse_lease_id(name, text, accepts_decimal)?;
     let decimal = parse_decimal_lease_id(text).filter(|&decimal| accepts_decimal && decimal != id);
     if let Some(decimal) = decimal
         && !exists(context, id).await?

@@ -20,6 +20,7 @@ use callboard_client::{
     },
     system::signals::StopSignals,
 };
+use callboard_common::endpoint_failure::EndpointFailure;
 use futures_util::{
     StreamExt as _,
     stream::{self, FuturesUnordered},
@@ -157,7 +158,9 @@ pub async fn renew(
         }
         response => response?,
     };
-    response.ok_or_else(|| RpcError::unreachable(endpoint, "closed by the server"))
+    response.ok_or_else(|| {
+        RpcError::unreachable(endpoint, EndpointFailure::other("closed by the server"))
+    })
 }
 
 /// The lease that owns this command's keys. The keys are deleted when the command exits or is

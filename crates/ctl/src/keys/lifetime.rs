@@ -9,13 +9,10 @@ use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    rpc::api::{
-        callboardpb::{ExpiringDirectoriesRequest, RevisionTimesRequest},
-        etcdserverpb::RangeRequest,
-    },
+    rpc::api::{callboardpb::ExpiringDirectoriesRequest, etcdserverpb::RangeRequest},
 };
 
-use crate::keys::{directories::Directories, extension::call_extension};
+use crate::keys::extension::call_extension;
 
 /// What ends the life of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,34 +61,18 @@ impl Lifetimes {
         parents(key).any(|path| self.unknown_directories.contains(path))
     }
 
-    /// Reads the lifetimes for the keys and the revision of `range`. Members before 0.5.0 report no
-    /// directories.
-    pub async fn read(context: &Context, range: RangeRequest) -> Result<Lifetimes, CommandError> {
-        Lifetimes::read_for_deletion(context, range, &[]).await
-    }
-
-    /// Like [`Lifetimes::read`], but reads the directories of the `deleted` keys through the v2 API
-    /// if the member is older than 0.5.0.
-    pub async fn read_for_deletion(
+    /// Reads the lifetimes for the keys and the revision of a range. etcd reports no directories,
+    /// because those of its v2 API do not contain v3 keys.
+    pub async fn read(
         context: &Context,
         RangeRequest { key, range_end, revision, .. }: RangeRequest,
-        deleted: &[Bytes],
     ) -> Result<Lifetimes, CommandError> {
         let request = ExpiringDirectoriesRequest { key, range_end, revision };
-        if let Some(response) = call_extension(context, request).await? {
-            return Ok(Lifetimes {
-                directories: response.paths.into_iter().collect(),
-                unknown_directories: response.unknown_paths.into_iter().collect(),
-            });
-        }
-        // etcd has neither extension, and its v2 directories do not contain v3 keys.
-        let probe = RevisionTimesRequest { revisions: vec![1], ..Default::default() };
-        if deleted.is_empty() || call_extension(context, probe).await?.is_none() {
-            return Ok(Lifetimes::default());
-        }
-        let paths = deleted.iter().flat_map(|key| parents(key).map(|path| key.slice_ref(path)));
-        let directories = Directories::new(context).await?.with_ttl(paths.collect()).await?;
-        Ok(Lifetimes { directories, ..Lifetimes::default() })
+        let response = call_extension(context, request).await?.unwrap_or_default();
+        Ok(Lifetimes {
+            directories: response.paths.into_iter().collect(),
+            unknown_directories: response.unknown_paths.into_iter().collect(),
+        })
     }
 }
 

@@ -87,10 +87,7 @@ impl Reversal {
             reversal.update_to_present(context, target, &mut differences).await?;
         }
         let range_at = |revision| RangeRequest { revision, ..target.range() };
-        let deleted = differences.iter().filter(|it| target.is_folder && it.after.is_none());
-        let deleted: Vec<_> = deleted.map(|change| change.key.clone()).collect();
-        let now =
-            Lifetimes::read_for_deletion(context, range_at(reversal.present), &deleted).await?;
+        let now = Lifetimes::read(context, range_at(reversal.present)).await?;
         let then = if comparison.has_used_versions() {
             Lifetimes::default()
         } else {

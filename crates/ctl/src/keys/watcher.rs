@@ -18,6 +18,7 @@ use callboard_client::{
         server_error::ServerErrorKind,
     },
 };
+use callboard_common::endpoint_failure::EndpointFailure;
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use tokio::{
     sync::mpsc,
@@ -241,8 +242,10 @@ impl<'a> Watcher<'a> {
                     let is_exact = stream.is_progress_exact == Some(true);
                     return match response {
                         Ok(response) if may_resume(self.client, &response) => {
-                            let error =
-                                RpcError::unreachable(&stream.endpoint, response.cancel_reason);
+                            let error = RpcError::unreachable(
+                                &stream.endpoint,
+                                EndpointFailure::other(response.cancel_reason),
+                            );
                             Err((stream.endpoint.clone(), error))
                         }
                         Ok(response) => Ok((response, is_exact)),
@@ -384,7 +387,12 @@ impl WatchStream {
                 continue;
             };
             let message = message.map_err(|status| client.failed(&self.endpoint, &status))?;
-            let closed = || RpcError::unreachable(&self.endpoint, "closed by the server");
+            let closed = || {
+                RpcError::unreachable(
+                    &self.endpoint,
+                    EndpointFailure::other("closed by the server"),
+                )
+            };
             let mut response = message.ok_or_else(closed)?;
             if response.fragment {
                 self.fragments.append(&mut response.events);

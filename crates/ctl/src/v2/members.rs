@@ -2,15 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use callboard_client::{
-    output::go_quoted,
-    v2::{
-        client::{Action, Client, ClientError, Endpoint, EndpointError},
-        node::to_go_json,
-        url::canonical_path,
-    },
+use callboard_client::v2::{
+    client::{Action, Client, ClientError, Endpoint, EndpointError},
+    node::to_go_json,
+    url::canonical_path,
 };
-use callboard_common::percent::encode_path;
+use callboard_common::{
+    error_messages::DEADLINE_EXCEEDED, percent::encode_path, quoting::go_quoted,
+};
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
@@ -227,7 +226,7 @@ async fn check_member(
     for url in client_urls {
         let limit = context.deadline().saturating_duration_since(Instant::now());
         let checked = timeout(limit, health(client, url)).await;
-        let checked = checked.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
+        let checked = checked.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.to_owned()));
         match checked {
             Ok(true) => line(format!("member {id} is healthy: got healthy result from {url}"))?,
             Ok(false) => {

@@ -8,14 +8,12 @@ use std::{
     time::Duration,
 };
 
-use callboard_client::{
-    output::go_quoted,
-    v2::{
-        client::{Action, Client, go_text},
-        node::{self, Response},
-        url::encode_form,
-    },
+use callboard_client::v2::{
+    client::{Action, Client, go_text},
+    node::{self, Response},
+    url::encode_form,
 };
+use callboard_common::quoting::go_quoted;
 use http::Method;
 
 use super::{

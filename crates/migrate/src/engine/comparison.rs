@@ -24,6 +24,9 @@ const PARALLEL: usize = 32;
 /// The room that the target needs: one large request, or a twentieth of a small quota.
 const ROOM_BYTES: i64 = 2 << 20;
 
+/// Precedes the description of something that was not compared.
+const NOT_COMPARED: &str = "not compared: ";
+
 /// The result of a comparison.
 #[derive(Debug, Default, Serialize)]
 pub struct Comparison {
@@ -65,7 +68,15 @@ impl Comparison {
 
     /// Adds something that could have been compared, and so must not count as equal.
     pub fn add_uncompared(&mut self, what: &str) {
-        self.add_loss(format!("not compared: {what}"));
+        self.add_loss(format!("{NOT_COMPARED}{what}"));
+    }
+
+    /// Lists the differences of a part that the operator has excluded as not compared.
+    pub fn add_excluded(&mut self, part: &Comparison) {
+        for difference in &part.differences {
+            let what = difference.trim_start_matches(NOT_COMPARED);
+            self.not_compared.push(format!("as requested, {what}"));
+        }
     }
 
     /// Adds a difference that the operator may have intended.
@@ -90,7 +101,7 @@ impl Comparison {
     pub fn details(&self) -> Vec<String> {
         let more = self.different - self.differences.len() as u64;
         let more = (more > 0).then(|| format!("and {more} more"));
-        let skipped = self.not_compared.iter().map(|what| format!("not compared: {what}"));
+        let skipped = self.not_compared.iter().map(|what| format!("{NOT_COMPARED}{what}"));
         self.differences.iter().cloned().chain(more).chain(skipped).collect()
     }
 }

@@ -114,7 +114,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                      so watches would miss changes\n\
                      etcd cannot skip revisions: restore it from `callboard snapshot save` of \
                      {source}, and then run this command again\n\
-                     if it is a Callboard cluster, upgrade every member to 0.2.0 or later"
+                     if it is a Callboard cluster, start all of its members instead"
                 )));
             }
             self.host.note(format!("raising the revision of {target} with {gap} empty writes"));

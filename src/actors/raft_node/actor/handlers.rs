@@ -15,7 +15,7 @@ use super::{
 };
 use crate::actors::{
     backup_writer::ReadLog,
-    mailbox::Envelope,
+    mailbox::{Envelope, busy_poll},
     snapshotter::{SnapshotArrived, SnapshotTaken},
     store::{AppliedUpTo, ProposeInternal, RemainingTtls},
     wal_writer::Persisted,
@@ -72,6 +72,7 @@ impl Handler<Persisted> for RaftNode {
     type Result = ();
 
     fn handle(&mut self, Persisted { number }: Persisted, ctx: &mut Self::Context) {
+        busy_poll::record_step(1); // the batches on either side of it report concurrent writes
         self.handle_input(RaftInput::Persisted { number }, ctx);
     }
 }

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     actors::{
         background,
-        mailbox::{ReplySender, thread_waker::WakingSender},
+        mailbox::{ReplySender, busy_poll, thread_waker::WakingSender},
         peer::{Network, OutboundMessage},
         proposal::ProposeError,
         snapshotter::{SnapshotterCommand, SnapshotterHandle},
@@ -100,6 +100,7 @@ impl RaftOutput for ActorOutput<'_> {
     }
 
     fn append(&mut self, batch: Append) {
+        busy_poll::record_step(batch.entries.len());
         // The channel has a slot for every permit, and WalWriter outlives this actor unless it has
         // failed, in which case the process is exiting.
         if self.deps.wal_writer.try_send(batch).is_err() {
@@ -110,6 +111,7 @@ impl RaftOutput for ActorOutput<'_> {
     }
 
     fn apply(&mut self, batch: ApplyBatch) {
+        busy_poll::record_step(batch.entries.len());
         self.deps.store.do_send(batch);
     }
 

@@ -4,9 +4,6 @@
 //! Heartbeats do not wait for the disk, so slow disks alone cause no election. Each heartbeat
 //! response reports the latency of the follower's disk, and each heartbeat that of the fastest
 //! quorum. A disk counts as bad only in comparison with those.
-//!
-//! Followers of releases before 0.3.0 report no latency, but respond only after their earlier
-//! batches are durable. One that keeps responding therefore has a good disk.
 
 use std::{collections::BTreeMap, mem};
 

@@ -55,9 +55,7 @@ impl Promotions {
 
 impl RaftEngine {
     /// Adds this member's progress to the heartbeat responses that follow the first `queued`
-    /// messages. The value is the next index to apply, because 0 means that nothing was reported.
-    /// A replica reports its progress as its commit index instead, so that a leader of release 0.5.0
-    /// does not promote it either.
+    /// messages.
     pub(super) fn report_applied(&mut self, queued: usize) {
         let applied = if self.node.is_installing() { Index(0) } else { self.applied };
         let is_replica = self.membership.is_replica(self.config.id);

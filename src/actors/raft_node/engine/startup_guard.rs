@@ -124,8 +124,7 @@ impl RaftEngine {
         }
     }
 
-    /// Returns a pre-vote request with an empty log. Release 0.1.0 rejects it without the context, so
-    /// it counts as silent: its response may be one to an earlier process.
+    /// Returns a pre-vote request with an empty log.
     fn probe(&self, to: u64) -> Message {
         let (commit, commit_term) = self.node.commit_info();
         Message {

@@ -43,7 +43,6 @@ pub struct Sighting<'a> {
 
 /// One request of a named watcher, and what it says about the change in question.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct NamedRequest {
     /// A hash that all requests of one watcher for the same keys share.
     pub(super) fingerprint: u64,

@@ -102,8 +102,12 @@ fn all_processes_with_one_name_must_apply_a_change() {
             [call(1, 1, ended(Rejected, 61.0, 60.0)), call(2, 1, open(Pending, 1.0))],
             Rejected,
         ),
-        ("moved to 0.8.0", [call(1, 1, ended(Pending, 9.0, 2.0)), open(Applied, 1.9)], Applied),
-        ("moved from 0.8.0", [ended(Pending, 9.0, 2.0), applied(1.9)], Applied),
+        (
+            "replaced by a poller",
+            [call(1, 1, ended(Pending, 9.0, 2.0)), open(Applied, 1.9)],
+            Applied,
+        ),
+        ("replaces a poller", [ended(Pending, 9.0, 2.0), applied(1.9)], Applied),
     ];
     for (case, requests, expected) in cases {
         check(case, requests, &[expected]);

@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::error_messages;
 use serde::{Deserialize, Serialize};
 
 use self::key_set::KeySet;
@@ -28,10 +29,10 @@ pub use v2::{GUEST, V2AuthError, V2AuthOutcome, keys_of_pattern, patterns};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// Authentication cannot be enabled without a `root` user.
-    #[error("root user does not exist")]
+    #[error("{}", error_messages::NO_ROOT_USER)]
     RootUserNotExist,
     /// Authentication cannot be enabled while the `root` user lacks the `root` role.
-    #[error("root user does not have root role")]
+    #[error("{}", error_messages::NO_ROOT_ROLE)]
     RootRoleNotExist,
     #[error("user name already exists")]
     UserAlreadyExist,

@@ -86,7 +86,7 @@ struct Head {
     /// Omitted if there were never any users or roles, and no field follows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     auth: Option<AuthState>,
-    /// Omitted at version 0.4, whose records earlier releases must be able to read and hash.
+    /// Omitted at version 0.4, so that the records and their hash stay those of that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cluster_version: Option<ClusterVersion>,
     /// The number of open and ended trials. Omitted if there are none.

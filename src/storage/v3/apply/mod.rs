@@ -148,8 +148,7 @@ fn check_alarms(state: &State, op: &V3Op) -> Result<(), V3Error> {
         return Ok(());
     }
     // An operator must be able to log in to clear the alarm. A login changes no replicated
-    // state, so members that run 0.1.0 and reject it still have the same state. No other
-    // operation may be exempted for as long as such members or their logs exist.
+    // state. Exempting any other operation would change the effect of existing logs.
     let is_exempt = matches!(
         op,
         V3Op::LeaseExpire { .. }

@@ -238,7 +238,7 @@ fn alarms_block_operations() {
     store.put("a", "3");
 }
 
-/// Release 0.1.0 rejects all of these, and its members must reach the same state.
+/// Existing logs must replay to the same state, which only a login leaves unchanged.
 #[test]
 fn the_corrupt_alarm_allows_logins_but_no_change_of_users() {
     use crate::{

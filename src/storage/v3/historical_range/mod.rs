@@ -6,11 +6,17 @@ use super::V3Error;
 use crate::{
     command::KeyRange,
     storage::{
-        mvcc::{State, record::KeyRecord},
+        mvcc::{
+            State,
+            record::{Change, KeyRecord},
+        },
         tree::Iter,
     },
     types::Revision,
 };
+
+/// The most changes of a revision that [`count_at`] visits without a search.
+const SCANNED_CHANGES_MAX: usize = 128;
 
 /// Returns the revision at which a request reads: the current one if `requested` is 0 or negative.
 pub fn revision_of(state: &State, requested: i64) -> Result<Revision, V3Error> {
@@ -170,6 +176,27 @@ impl<'a> Iterator for RangeIter<'a> {
             }
         }
     }
+}
+
+/// Returns the number of `keys` at `revision`, which must come from [`revision_of`]. That is
+/// faster than creating a [`RangeAtRevision`], because only creations and deletions matter.
+pub(super) fn count_at(state: &State, keys: &KeyRange, revision: Revision) -> usize {
+    let Some((from, to)) = keys.bounds() else { return 0 };
+    let alters_count = |change: &Change| change.before.is_some() != change.after.is_some();
+    let (mut created, mut deleted) = (0, 0);
+    for record in state.history.range(Bound::Excluded(&revision), Bound::Unbounded) {
+        // A search for the keys costs more than a look at a hundred changes.
+        if record.changes.len() <= SCANNED_CHANGES_MAX && !record.changes.iter().any(alters_count) {
+            continue;
+        }
+        for change in &record.changes[record.positions_of(keys)] {
+            if alters_count(change) && keys.contains(change.key()) {
+                created += usize::from(change.after.is_some());
+                deleted += usize::from(change.before.is_some());
+            }
+        }
+    }
+    state.keys.count(from, to) + deleted - created
 }
 
 /// Returns the version at `revision` of a key that has existed ever since.

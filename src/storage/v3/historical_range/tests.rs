@@ -45,6 +45,19 @@ fn every_revision_can_be_read() {
     assert_eq!(store.read("a", 11), V3Error::FutureRevision.to_string());
 }
 
+#[test]
+fn a_count_undoes_only_its_part_of_a_large_revision() {
+    let mut store = TestStore::new();
+    for number in 0..2 * SCANNED_CHANGES_MAX {
+        store.put(&format!("k{number:03}"), "1");
+    }
+    let before = store.state.revision;
+    store.delete("k010..");
+    for (range, expected) in [("k..", 2 * SCANNED_CHANGES_MAX), ("k005..k020", 15), ("l..", 0)] {
+        assert_eq!(count_at(&store.state, &keys(range), before), expected, "{range}");
+    }
+}
+
 /// The compacted revision itself can be read, but none before it.
 #[test]
 fn revisions_before_the_compacted_one_cannot_be_read() {

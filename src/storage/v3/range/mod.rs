@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::{
     V3Error,
-    historical_range::{RangeAtRevision, revision_of},
+    historical_range::{RangeAtRevision, count_at, revision_of},
 };
 use crate::{
     command::{SortOrder, SortTarget, V3Range},
@@ -32,13 +32,17 @@ pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
     if query.keys.is_one() && revision == state.revision {
         return Ok(current_key(state, query));
     }
-    let view = RangeAtRevision::new(state, &query.keys, revision);
     let mut outcome = RangeOutcome {
         revision: state.revision,
         keys_only: query.keys_only,
-        count: view.count(state) as u64,
         ..RangeOutcome::default()
     };
+    if query.count_only && !query.keys.is_one() {
+        outcome.count = count_at(state, &query.keys, revision) as u64;
+        return Ok(outcome);
+    }
+    let view = RangeAtRevision::new(state, &query.keys, revision);
+    outcome.count = view.count(state) as u64;
     if query.count_only {
         return Ok(outcome);
     }
@@ -55,12 +59,13 @@ pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
         // With a sort target but no order, etcd also takes the first keys in key order and sorts
         // only those.
         let ends_early = is_ascending(query) || in_key_order(query) && !has_filters(query);
-        let walk_limit = if ends_early { walk_limit } else { usize::MAX };
-        outcome.keys =
-            view.iter(state, None).filter(matches_filters).take(walk_limit).cloned().collect();
-        if !is_ascending(query) {
-            sort(&mut outcome.keys, query.sort_order, query.sort_target);
-        }
+        let scan_limit = if ends_early { walk_limit } else { usize::MAX };
+        let keys = view.iter(state, None).filter(matches_filters).take(scan_limit);
+        outcome.keys = if is_ascending(query) {
+            keys.cloned().collect()
+        } else {
+            first_in_order(keys, query, walk_limit)
+        };
     }
     outcome.more = outcome.keys.len() > limit;
     outcome.keys.truncate(limit);
@@ -130,22 +135,34 @@ fn passes(query: &V3Range, record: &KeyRecord) -> bool {
         && within(record.create_revision, query.min_create_revision, query.max_create_revision)
 }
 
-/// Sorts keys. Ties stay in ascending key order, even in a descending sort.
-fn sort(keys: &mut [KeyRecord], order: SortOrder, target: SortTarget) {
-    let compare = |a: &KeyRecord, b: &KeyRecord| -> Ordering {
-        match target {
+/// Returns the first `count` of `keys`, which are ascending, in the query's order. Ties stay in
+/// ascending key order, even in a descending sort.
+fn first_in_order<'a>(
+    keys: impl Iterator<Item = &'a KeyRecord>,
+    query: &V3Range,
+    count: usize,
+) -> Vec<KeyRecord> {
+    let compare = |a: &&KeyRecord, b: &&KeyRecord| -> Ordering {
+        let order = match query.sort_target {
             SortTarget::Key => a.key().cmp(b.key()),
             SortTarget::Version => a.version.cmp(&b.version),
             SortTarget::Create => a.create_revision.cmp(&b.create_revision),
             SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
             SortTarget::Value => a.value().cmp(b.value()),
-        }
+        };
+        if query.sort_order == SortOrder::Descend { order.reverse() } else { order }
     };
-    if order == SortOrder::Descend {
-        keys.sort_by(|a, b| compare(b, a));
-    } else {
-        keys.sort_by(compare);
+    // Dropping the surplus regularly keeps the time linear for a small `count`.
+    let mut first = Vec::new();
+    for key in keys {
+        first.push(key);
+        if first.len() / 2 >= count {
+            first.sort_by(compare);
+            first.truncate(count);
+        }
     }
+    first.sort_by(compare);
+    first.into_iter().take(count).cloned().collect()
 }
 
 #[cfg(test)]

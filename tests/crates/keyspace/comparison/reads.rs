@@ -36,6 +36,7 @@ pub fn check_current(state: &State, model: &Model) {
         let found = Lease { ttl: lease.ttl, expires: lease.expires.0, remaining: lease.remaining };
         assert_eq!(Some(&found), model.leases.get(&lease.id.0), "a lease");
         let keys = model.keys.iter().filter(|key| key.lease == lease.id.0);
+        assert_eq!(state.key_count_of_lease(lease.id), keys.clone().count(), "a lease's key count");
         let attached = state.keys_of_lease(lease.id).map(|key| text(key));
         assert!(attached.eq(keys.map(|key| key.name.as_str())), "the keys of a lease differ");
     }

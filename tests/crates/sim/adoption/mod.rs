@@ -374,7 +374,7 @@ impl World<'_> {
                 Outcome::Proceed
             }
             Call::Finish { digest, is_source: false } => {
-                let own_digest = own.and_then(|own| own.data).map(|data| data.digest);
+                let own_digest = own.map(|own| own.data.digest);
                 self.stats.caught_up += u64::from(digest.is_some() && digest != own_digest);
                 self.leading.remove(&id);
                 Outcome::Proceed
@@ -398,7 +398,7 @@ impl World<'_> {
     fn served_state(&self, id: u64, digest: u32) -> Option<State> {
         let Process::Adopting(adopter) = &self.processes[&id] else { return None };
         let (report, state) = adopter.status().published.clone()?;
-        (report.data?.digest == digest).then_some(state)
+        (report.data.digest == digest).then_some(state)
     }
 
     /// Fails if the corrupt member claims the cluster although a peer with the same log is waiting,

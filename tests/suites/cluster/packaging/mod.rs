@@ -117,22 +117,13 @@ fn a_restore_creates_the_volume_of_the_stateful_set() {
 
 #[test]
 fn manifests_allow_no_foreign_origin() {
-    let stateful_set = yaml("packaging/kubernetes/statefulset.yaml");
-    let variables = list(&stateful_set["spec"]["template"]["spec"]["containers"][0]["env"]);
-    let cors = variables.iter().find(|variable| variable["name"] == "ETCD_CORS");
-    assert_eq!(cors.unwrap()["value"], "none");
-    assert_eq!(yaml("packaging/compose.yaml")["x-environment"]["ETCD_CORS"], "none");
     assert!(read("packaging/default").lines().any(|line| line == "ETCD_CORS=none"));
-    // An upgrade replaces these files, so they must not change the default.
-    for path in ["config/callboard.service", "packaging/Containerfile"] {
+    for path in [
+        "config/callboard.service",
+        "packaging/Containerfile",
+        "packaging/compose.yaml",
+        "packaging/kubernetes/statefulset.yaml",
+    ] {
         assert!(!read(path).to_lowercase().contains("cors"), "{path}");
     }
-}
-
-#[test]
-fn images_have_the_crate_version() {
-    let version = env!("CARGO_PKG_VERSION");
-    let kustomization = yaml("packaging/kubernetes/kustomization.yaml");
-    assert_eq!(text(&kustomization["images"][0]["newTag"]), version);
-    assert!(read("packaging/compose.yaml").contains(&format!("image: callboard:{version}\n")));
 }

@@ -19,7 +19,7 @@ use super::{
 
 fn with_roster(roster: &str) -> Hello {
     let introduction = Introduction { roster: roster.parse().unwrap(), ..Introduction::default() };
-    Hello { introduction: Some(introduction), ..hello(1, 2) }
+    Hello { introduction, ..hello(1, 2) }
 }
 
 #[actix::test]
@@ -61,7 +61,7 @@ async fn a_new_member_is_accepted_only_once_a_quorum_has_recorded_it() {
     // The receiver counts as a witness too.
     for (ids, status) in [(vec![1], 503), (vec![1, 3], 101)] {
         let witnesses = Some(ids.into_iter().map(MemberId).collect());
-        let introduction = Some(Introduction { witnesses, ..Introduction::default() });
+        let introduction = Introduction { witnesses, ..Introduction::default() };
         let hello = Hello { introduction, ..hello(1, 2) };
         let (head, _tcp) = send_handshake(member.address, &hello).await;
         assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{hello:?}: {head}");

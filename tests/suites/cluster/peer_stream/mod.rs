@@ -45,7 +45,7 @@ use callboard::{
     types::{ClusterId, Index, LeaseId, MemberId, Term, UnixNanos},
     wire::{
         self, Forward, Hello, LeaseRequest, LeaseRequestBatch, LeaseResponseBatch, LeaseState,
-        PeerFrame, hello::PROTOCOL,
+        PeerFrame, hello::PROTOCOL, introduction::Introduction,
     },
 };
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -338,7 +338,7 @@ async fn send_handshake_to(address: SocketAddr, path: &str, hello: &Hello) -> (S
 
 fn hello(from: u64, to: u64) -> Hello {
     Hello {
-        introduction: None,
+        introduction: Introduction::default(),
         cluster: CLUSTER,
         from: MemberId(from),
         to: MemberId(to),

@@ -1,17 +1,12 @@
-//! Checks data written by release 0.1.0. For as long as members of both versions can share a
-//! cluster, this version must read all of it and write identical bytes.
+//! Checks data written by release 0.1.0. These encodings are still in use, so this version must
+//! read all of it and write identical bytes.
 //!
 //! `tests/golden/README.md` describes how the files were generated.
 
 mod commands;
 mod frames;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, fmt::Write as _, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use callboard::{
@@ -25,7 +20,7 @@ use callboard::{
         state_file,
     },
     wire::{
-        Decoder, Hello, PeerFrame,
+        Decoder, PeerFrame,
         check::check_message,
         encode,
         snapshot_chunk::{self, ChunkDecoder, UploadFrame},
@@ -208,22 +203,4 @@ fn peer_frames_round_trip_byte_for_byte() {
         assert_eq!(decoder.next(), Ok(Some(frame)), "{name}");
     }
     assert!(golden.is_empty(), "{:?}", golden.keys());
-}
-
-/// The headers with which a member connects to another.
-#[test]
-fn handshakes_round_trip_unchanged() {
-    let text = released::text("peer-http.txt");
-    let (request, _) = text.split_once("\n----\n").unwrap();
-    let headers: BTreeMap<&str, &str> =
-        request.lines().skip(1).map(|line| line.split_once(": ").unwrap()).collect();
-    let header = |name: &str| headers.get(name.to_ascii_lowercase().as_str()).copied();
-    let hello = Hello::parse(header).unwrap();
-    assert_eq!(hello.cluster.0, 0x7abd_ac79_4be8_a3fc);
-    assert_eq!((hello.from.0, hello.to.0), (0x478c_cdec_ff06_df3b, 0xd8a1_f3df_6465_f0a3));
-    assert_eq!((hello.protocol, hello.server_version.as_str()), (1, "0.1.0"));
-    assert_eq!(hello.peer_urls, ["http://127.0.0.1:1", "http://127.0.0.1:3"]);
-    for (name, value) in hello.headers() {
-        assert_eq!(header(name), Some(value.as_str()), "{name}");
-    }
 }

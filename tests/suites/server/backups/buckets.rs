@@ -67,9 +67,12 @@ fn real_bucket_takes_multipart_uploads_from_successive_leaders() {
         variables.iter().map(|(name, value)| (*name, format!("{value}\n"))).collect();
     let output = backup(&["list", "--from", &target], &with_line_breaks);
     assert!(output.status.success(), "{}", text(&output));
+    let latin1 = dir.path().join("latin1");
+    std::fs::write(&latin1, b"[default]\n# caf\xe9\n").unwrap();
     for (name, value, cause) in [
+        ("AWS_CONFIG_FILE", latin1.to_str().unwrap(), "line 2 is not valid UTF-8"),
         ("AWS_CA_BUNDLE", "", "ertificate"),
-        ("AWS_CA_BUNDLE", "/dev/null", "contains no PEM certificate"),
+        ("AWS_CA_BUNDLE", "/dev/null", "no certificate found: the file is empty"),
         ("AWS_REGION", "elsewhere", "region"),
         ("AWS_REGION", "else where", "the region contains a space"),
         ("AWS_SESSION_TOKEN", "a\nb", "contains a line break"),

@@ -98,7 +98,7 @@ fn any_revision_can_be_restored_from_a_directory() {
     wait_for(&target, &[], 6);
 
     // Restore one prefix into the running cluster.
-    let args = ["restore", "--from", &target, "--to", "4", "--only", "/app", "--"];
+    let args = ["restore", "--from", &target, "--to", "4", "--only", "/app"];
     let args = [&args[..], &["--endpoints", &endpoint, "--yes"]].concat();
     let output = backup(&with_key(&args, &key), &[]);
     assert!(output.status.success(), "{}", text(&output));
@@ -352,7 +352,7 @@ fn restoring_a_prefix_makes_no_expiring_key_permanent() {
     v2("PUT", "plain?value=new");
     v2("PUT", "live?value=new&ttl=600");
     wait_for(&target, &[], 10);
-    let args = ["restore", "--from", &target, "--revision", "6", "--only", "/app", "--"];
+    let args = ["restore", "--from", &target, "--revision", "6", "--only", "/app"];
     let args = [&args[..], &["--endpoints", &endpoint, "--yes"]].concat();
     let output = backup(&args, &[]);
     assert!(!output.status.success() && text(&output).contains("--ignore-expiry"), "{output:?}");

@@ -5,6 +5,7 @@ mod applications;
 mod denials;
 mod deployments;
 mod early_responses;
+mod released;
 mod rolling;
 mod site;
 mod watchers;
@@ -421,6 +422,21 @@ fn the_users_of_the_old_ca_are_named_before_it_is_retired() {
         "nothing was changed",
     );
     assert!(station.ok(&format!("{replace} --finish")).starts_with(warning));
+}
+
+#[test]
+fn a_host_with_an_unsupported_release_gets_no_request() {
+    let station = Workstation::new();
+    station.ok("callboard setup cluster n1=$NET.73 --dir prod && mkdir bin host");
+    let ssh = "#!/bin/sh\n[ \"$1\" = -G ] || PATH=$PWD/host:$PATH exec sh\n";
+    let binary = "#!/bin/sh\necho \"$*\" >> calls\necho 'Callboard Version: 0.0.1'\n";
+    fs::write(station.dir.path().join("bin/ssh"), ssh).unwrap();
+    fs::write(station.dir.path().join("host/callboard"), binary).unwrap();
+    let (is_success, report) =
+        station.run("chmod +x bin/* host/*; PATH=$PWD/bin:$PATH callboard setup apply");
+    assert!(!is_success && report.contains("the host has Callboard 0.0.1, and needs"), "{report}");
+    assert!(report.contains("callboard setup apply --package"), "{report}");
+    assert_eq!(station.read("calls"), "version\n");
 }
 
 #[test]

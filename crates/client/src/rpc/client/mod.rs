@@ -12,7 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use callboard_common::tls::Dialer;
+use callboard_common::{
+    endpoint_failure::{EndpointFailure, EndpointFailureKind},
+    error_messages::DEADLINE_EXCEEDED,
+    tls::Dialer,
+};
 use futures_util::future::LocalBoxFuture;
 use http::uri::PathAndQuery;
 use tokio::{
@@ -33,13 +37,13 @@ use crate::{
             Rpc,
             etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         },
-        connect_error::is_certificate_rejection,
         connection::{ConnectOptions, Connection},
         encoded_call::{BytesCodec, EncodedRequest, EncodedResponse},
         endpoints::split_endpoints,
+        error::no_response,
         etcdctl_log,
         pool::{ConnectionPool, DialError},
-        server_error::ServerErrorKind,
+        server_error::{ServerErrorKind, endpoint_failure},
         single_frame::SingleFrameChannel,
         staleness::{self, Leaderless, Staleness},
         status,
@@ -84,10 +88,10 @@ pub struct Credentials {
 
 /// The endpoints that a request has tried, each with its most recent failure.
 #[derive(Default)]
-struct Attempts(Vec<(String, String)>);
+struct Attempts(Vec<(String, EndpointFailure)>);
 
 impl Attempts {
-    fn record(&mut self, endpoint: &str, cause: String) {
+    fn record(&mut self, endpoint: &str, cause: EndpointFailure) {
         self.0.retain(|(tried, _)| tried != endpoint);
         self.0.push((endpoint.to_owned(), cause));
     }
@@ -230,8 +234,8 @@ impl Client {
             DialError::Connect(error) => {
                 has_timeout |= error.is_timeout();
                 is_misconfigured &= error.is_misconfiguration();
-                let cause = error.to_string();
-                if is_certificate_rejection(&cause) {
+                let cause = EndpointFailure::from(error);
+                if cause.kind.is_access_denied() {
                     self.certificate_rejections.notify_one();
                 }
                 attempts.record(endpoint, cause);
@@ -262,7 +266,7 @@ impl Client {
             let Ok(selected) = timeout_at(deadline.into(), self.select(attempts)).await else {
                 for endpoint in self.endpoints() {
                     if !attempts.0.iter().any(|(tried, _)| tried == endpoint) {
-                        attempts.record(endpoint, "no response".to_owned());
+                        attempts.record(endpoint, no_response());
                     }
                 }
                 return Err(attempts.timeout(limit));
@@ -331,7 +335,7 @@ impl Client {
                     Err(RpcError::Rejected { code: Code::Unavailable, message, .. })
                         if request.is_read =>
                     {
-                        message
+                        endpoint_failure(&message)
                     }
                     // The request had no effect, so it is safe to try each of the other endpoints.
                     // If the last one cannot serve, one of those without a leader gets to wait for
@@ -345,7 +349,7 @@ impl Client {
                             _ => false,
                         } =>
                     {
-                        error.to_string()
+                        endpoint_failure(&error.to_string())
                     }
                     Err(RpcError::Timeout { attempts: mut last, .. }) => {
                         self.pool.leave(endpoint);
@@ -417,7 +421,7 @@ impl Client {
                 let token = login().await.map_err(|error| match error {
                     // Only the login has failed, so even a write may try another endpoint.
                     RpcError::Rejected { message, .. } if !request.is_read => {
-                        RpcError::unreachable(endpoint, message)
+                        RpcError::unreachable(endpoint, endpoint_failure(&message))
                     }
                     error => error,
                 })?;
@@ -432,10 +436,16 @@ impl Client {
                 }
             });
             let response = response.await.unwrap_or_else(|_| {
-                let is_uncertain = is_sent && !request.is_read;
-                let outcome = if is_uncertain { "; the request may have been applied" } else { "" };
-                let attempts = vec![(endpoint.to_owned(), format!("no response{outcome}"))];
-                Err(RpcError::Timeout { attempts, after: limit })
+                let cause = if is_sent && !request.is_read {
+                    EndpointFailureKind::UnknownOutcome
+                        .with_message("no response; the request may have been applied")
+                } else {
+                    no_response()
+                };
+                Err(RpcError::Timeout {
+                    attempts: vec![(endpoint.to_owned(), cause)],
+                    after: limit,
+                })
             });
             if self.debug {
                 let outcome = response.as_ref().err().map_or("ok".to_owned(), ToString::to_string);
@@ -477,7 +487,7 @@ impl Client {
                     if !request.is_read && !status::is_unsent(&status) =>
                 {
                     let (endpoint, cause) = attempts.pop().unwrap_or_default();
-                    RpcError::Interrupted { endpoint, cause }
+                    RpcError::Interrupted { endpoint, cause: cause.message }
                 }
                 error => error,
             }),
@@ -535,7 +545,7 @@ impl Client {
                 }
                 // etcd 3.4 gives no code to its own timeouts.
                 Err(RpcError::Rejected { endpoint, code, message, .. })
-                    if code != Code::Unavailable && message != "context deadline exceeded" =>
+                    if code != Code::Unavailable && message != DEADLINE_EXCEEDED =>
                 {
                     Err(RpcError::Login { endpoint, message })
                 }

@@ -9,11 +9,11 @@ use callboard_client::{
     progress::Progress,
     rpc::http_client,
 };
+use callboard_common::metric_names;
 use tokio::time::timeout;
 
 use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
 
-const METRIC: &str = "process_resident_memory_bytes";
 /// The timeout for fetching the server's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -71,7 +71,7 @@ async fn memory(context: &Context, time: &str) -> Result<f64, CommandError> {
     let cause = match response {
         Ok(Ok(response)) => match parse_memory(&String::from_utf8_lossy(response.body())) {
             Some(memory) => return Ok(memory),
-            None => format!("could not find: {METRIC}"),
+            None => format!("could not find: {}", metric_names::PROCESS_RESIDENT_MEMORY_BYTES),
         },
         Ok(Err(error)) => format!("fetch error: {error}"),
         Err(_) => "fetch error: timed out".to_owned(),
@@ -80,13 +80,18 @@ async fn memory(context: &Context, time: &str) -> Result<f64, CommandError> {
     print_result(
         context,
         false,
-        &format!("FAIL: Could not read {METRIC} {time} the put operations."),
+        &format!(
+            "FAIL: Could not read {} {time} the put operations.",
+            metric_names::PROCESS_RESIDENT_MEMORY_BYTES
+        ),
     )?;
     Err(CommandError::failure(""))
 }
 
 fn parse_memory(metrics: &str) -> Option<f64> {
-    let line = metrics.lines().find_map(|line| line.strip_prefix(METRIC))?;
+    let line = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix(metric_names::PROCESS_RESIDENT_MEMORY_BYTES))?;
     line.trim().parse().ok().filter(|memory| *memory > 0.0)
 }
 

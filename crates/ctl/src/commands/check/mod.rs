@@ -10,7 +10,7 @@ use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
-    output::{TextColor, go_quoted},
+    output::TextColor,
     rpc::{
         RpcError,
         api::etcdserverpb::{
@@ -19,6 +19,7 @@ use callboard_client::{
         client::Client,
     },
 };
+use callboard_common::quoting::go_quoted;
 
 use crate::keys::range::prefix_end;
 

@@ -235,10 +235,7 @@ async fn lease_id(
     message: &str,
 ) -> Result<i64, CommandError> {
     let [lease] = exactly(args, message)?;
-    resolve_lease_id(context, &lease).await.map_err(|error| {
-        let message = error.message.replacen("lease ID", "lease ID arg", 1);
-        CommandError { message, ..error }
-    })
+    resolve_lease_id(context, "lease ID arg", &lease).await
 }
 
 /// Adds the failed operation to the server's error.

@@ -1,14 +1,17 @@
 //! Checks that there is room for a replacement, before the member that it replaces is removed.
 
 use callboard_client::{error::CommandError, rpc::api::etcdserverpb::Member};
-use callboard_common::cluster::{ClusterState, MemberState};
+use callboard_common::{
+    cluster::{ClusterState, MemberState},
+    metric_names,
+};
 
 use crate::cluster::members;
 
 /// Fails unless every running voter reports that it allows a learner in addition to `learners`. Any of
 /// them may get the request. etcd does not report its limit.
 pub(super) fn check(learners: &[Member], state: &ClusterState) -> Result<(), CommandError> {
-    let limit_of = |voter: &MemberState| voter.metrics.value("callboard_max_learners");
+    let limit_of = |voter: &MemberState| voter.metrics.value(metric_names::MAX_LEARNERS);
     let limits: Vec<_> = state.voters().filter(|voter| voter.is_up()).map(limit_of).collect();
     let names = members::names(learners);
     let hint = "nothing was changed; first run `callboard member promote` or `callboard member \

@@ -11,7 +11,7 @@ use callboard_client::{
     error::CommandError,
     input::arguments::{exactly, is_serializable, reject_extra},
     output::{
-        Report, Table, Text, TextColor, go_quoted,
+        Report, Table, Text, TextColor,
         responses::{Confirmation, header_fields},
         to_json,
     },
@@ -22,6 +22,7 @@ use callboard_client::{
     rpc::{RpcError, api::callboardpb::AddReplicaRequest, server_error::ServerErrorKind},
     settings::Format,
 };
+use callboard_common::quoting::go_quoted;
 use prost::Message as _;
 use tonic::Code;
 
@@ -207,7 +208,7 @@ async fn add(
     context.output.write(&text.into_bytes())
 }
 
-/// Sends `AddReplica`. If the member lacks that RPC, the error names the release that has it.
+/// Sends `AddReplica`, which etcd lacks.
 pub(crate) async fn add_replica(
     context: &Context,
     peer_urls: Vec<String>,
@@ -215,8 +216,7 @@ pub(crate) async fn add_replica(
     let (client, timeout) = (context.client().await?, context.global.command_timeout());
     client.call(AddReplicaRequest { peer_urls }, timeout).await.map_err(|error| match error {
         RpcError::Rejected { code: Code::Unimplemented, .. } => {
-            CommandError::failure("replicas need Callboard 0.6.0 or later")
-                .with_hint("upgrade every member first")
+            CommandError::failure("this server does not support replicas")
         }
         error => error.into(),
     })

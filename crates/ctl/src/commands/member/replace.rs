@@ -11,7 +11,6 @@ use std::{
 use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus},
-    input::quoting::shell_quoted,
     progress::Progress,
     rpc::{
         RpcError,
@@ -23,7 +22,10 @@ use callboard_client::{
         server_error::ServerErrorKind,
     },
 };
-use callboard_common::cluster::{ClusterState, Role};
+use callboard_common::{
+    cluster::{ClusterState, Role},
+    quoting::shell_quoted,
+};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 

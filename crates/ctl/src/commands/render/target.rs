@@ -14,6 +14,7 @@ use callboard_client::{
     error::CommandError,
     system::atomic_file::{self, AtomicFile, Mode},
 };
+use callboard_common::quoting::shell_quoted;
 use tokio::time::sleep;
 
 use super::{
@@ -232,10 +233,7 @@ pub fn parse_mode(text: &str) -> Result<u32, &'static str> {
 
 /// Substitutes the path for `{}` in a command, or appends it if there is no placeholder.
 fn with_path(command: &str, path: &Path) -> String {
-    let path = path.to_string_lossy();
-    let is_simple = path.chars().all(|c| c.is_alphanumeric() || "/._-+=:@,".contains(c));
-    let path =
-        if is_simple { path.into_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) };
+    let path = shell_quoted(&path.to_string_lossy());
     if command.contains("{}") { command.replace("{}", &path) } else { format!("{command} {path}") }
 }
 
@@ -247,8 +245,9 @@ mod tests {
     fn the_path_is_quoted_and_substituted() {
         for (command, path, expected) in [
             ("nginx -t -c {}", "/etc/.a-1.conf", "nginx -t -c /etc/.a-1.conf"),
+            (r#"test -s "{}""#, "/größe", r#"test -s "/größe""#),
             ("visudo -cf", "/etc/x", "visudo -cf /etc/x"),
-            ("check {}", "/it's here", r"check '/it'\''s here'"),
+            ("check {}", "/it's here", r#"check '/it'"'"'s here'"#),
         ] {
             assert_eq!(with_path(command, Path::new(path)), expected);
         }

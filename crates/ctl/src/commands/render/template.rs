@@ -15,8 +15,9 @@ use std::{
 };
 
 use callboard_client::{
-    context::Context, error::CommandError, input::encoding, rpc::api::etcdserverpb::RangeRequest,
+    context::Context, error::CommandError, rpc::api::etcdserverpb::RangeRequest,
 };
+use callboard_common::text;
 use fancy_regex::Regex;
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig,
@@ -73,8 +74,8 @@ impl Template {
             _ => fs::read(path).map(|read| bytes = read),
         };
         read.map_err(|error| CommandError::io(&name, &error))?;
-        let text = encoding::decode(&bytes)
-            .map_err(|error| CommandError::input(format!("{name}, {error}")))?;
+        let text = text::decode(&bytes)
+            .map_err(|error| CommandError::input(format!("{name}: {error}")))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
         let mut environment = new_environment(directory).map_err(|error| describe(&error))?;
         let source = conditions::guard(&text, environment.syntax());
@@ -169,12 +170,10 @@ fn load_included(directory: &Path, name: &str) -> Result<Option<String>, Error> 
             "cannot include {name:?}: it is outside the template's directory"
         )));
     }
-    let bytes = match fs::read(directory.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        bytes => bytes.map_err(|error| failed(format!("{name}: {error}")))?,
-    };
-    let text = encoding::decode(&bytes).map_err(|error| failed(format!("{name}, {error}")))?;
-    Ok(Some(text.into_owned()))
+    match text::read(&directory.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| failed(format!("{name}: {error}"))),
+    }
 }
 
 /// Formats an error with its location, which may be in an included template.
@@ -185,6 +184,9 @@ fn describe(mut error: &Error) -> CommandError {
     let mut message = match (error.kind(), error.detail()) {
         (ErrorKind::InvalidOperation | ErrorKind::UndefinedError, Some(detail)) => {
             detail.to_owned()
+        }
+        (kind @ ErrorKind::UndefinedError, None) => {
+            format!("{kind}; correct the name, give a `default`, or select with `defined` first")
         }
         (kind, Some(detail)) => format!("{kind}: {detail}"),
         (kind, None) => kind.to_string(),

@@ -8,6 +8,7 @@ use callboard_common::{
     cluster::{ClusterState, MemberState, MetricsDelta},
     diagnostics::{mailbox_sizes, overload},
     mailboxes::MailboxLoad,
+    metric_names,
 };
 
 use super::{
@@ -79,13 +80,17 @@ pub fn members(state: &ClusterState) -> MetricsTable {
         vec![
             Value::Text(member.label()),
             member.role.name().into(),
-            rate(&["grpc_server_msg_received_total", "callboard_http_v2_requests_total"]).into(),
-            rate(&["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]).into(),
-            time("etcd_disk_wal_fsync_duration_seconds"),
-            time("etcd_network_peer_round_trip_time_seconds"),
-            now("etcd_server_proposals_pending"),
-            now("process_resident_memory_bytes"),
-            rate(&["process_cpu_seconds_total"]).into(),
+            rate(&[
+                metric_names::GRPC_SERVER_MSG_RECEIVED_TOTAL,
+                metric_names::HTTP_V2_REQUESTS_TOTAL,
+            ])
+            .into(),
+            rate(&[metric_names::ETCD_MVCC_PUT_TOTAL, metric_names::ETCD_MVCC_DELETE_TOTAL]).into(),
+            time(metric_names::ETCD_DISK_WAL_FSYNC_DURATION_SECONDS),
+            time(metric_names::ETCD_NETWORK_PEER_ROUND_TRIP_TIME_SECONDS),
+            now(metric_names::ETCD_SERVER_PROPOSALS_PENDING),
+            now(metric_names::PROCESS_RESIDENT_MEMORY_BYTES),
+            rate(&[metric_names::PROCESS_CPU_SECONDS_TOTAL]).into(),
         ]
     });
     let missing = state.members.iter().filter_map(|member| {
@@ -106,11 +111,13 @@ pub fn requests(state: &ClusterState) -> MetricsTable {
     for MetricsDelta { metrics, seconds } in
         state.members.iter().filter_map(|member| member.changes.as_ref())
     {
-        let received = metrics.by_label("grpc_server_msg_received_total", "grpc_method");
+        let received =
+            metrics.by_label(metric_names::GRPC_SERVER_MSG_RECEIVED_TOTAL, "grpc_method");
         for (method, count) in received.filter(|(_, count)| *count > 0.0) {
             kinds.entry(method.to_owned()).or_default().0 += count / seconds;
         }
-        let handled = metrics.by_labels("grpc_server_handled_total", ["grpc_method", "grpc_code"]);
+        let handled = metrics
+            .by_labels(metric_names::GRPC_SERVER_HANDLED_TOTAL, ["grpc_method", "grpc_code"]);
         // Clients cancel streams that they no longer need.
         let failed = handled
             .filter(|([_, code], count)| !matches!(*code, "OK" | "Canceled") && *count > 0.0);
@@ -119,9 +126,9 @@ pub fn requests(state: &ClusterState) -> MetricsTable {
         }
         let labels = ["kind", "code"];
         let kv: BTreeMap<_, _> =
-            metrics.by_labels("callboard_http_kv_requests_total", labels).collect();
-        // This counter includes `/kv`. Members of 0.1.0 do not count `/kv` separately.
-        for ([kind, code], all) in metrics.by_labels("callboard_http_v2_requests_total", labels) {
+            metrics.by_labels(metric_names::HTTP_KV_REQUESTS_TOTAL, labels).collect();
+        // This counter includes `/kv`.
+        for ([kind, code], all) in metrics.by_labels(metric_names::HTTP_V2_REQUESTS_TOTAL, labels) {
             let kv = kv.get(&[kind, code]).copied().unwrap_or_default();
             for (api, count) in [("v2", all - kv), ("/kv", kv)] {
                 if count > 0.0 {
@@ -195,7 +202,7 @@ pub fn mailboxes(state: &ClusterState) -> MetricsTable {
             load.mailbox.into(),
             Value::Text(member.label()),
             count(load.depth),
-            load.peak.map_or(Value::Missing, count),
+            count(load.peak),
             count(load.capacity),
             load.waited_seconds.into(),
             count(load.overflows),
@@ -227,7 +234,7 @@ pub fn differing_sizes(state: &ClusterState) -> MetricsTable {
 /// Returns the key that ranks one mailbox across members, most significant figure first.
 fn pressure(load: &MailboxLoad<'_>) -> [f64; 5] {
     // The peak reveals bursts between samples, and the depth favors a queue that still exists.
-    let used = load.depth as f64 + load.peak.unwrap_or(load.depth) as f64;
+    let used = load.depth as f64 + load.peak as f64;
     [
         load.rejections_per_second.unwrap_or_default(),
         load.overflows_per_second.unwrap_or_default(),

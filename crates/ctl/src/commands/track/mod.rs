@@ -48,8 +48,8 @@ pub struct TrackArgs {
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     #[arg(conflicts_with_all = ["prefix", "versions", "off", "purge"])]
     max_bytes: Option<i64>,
-    /// At the size limit, discard from the prefix that uses the most. Needed only if tracking began
-    /// before 0.8.0
+    /// At the size limit, discard from the prefix that uses the most. Needed only if `track` or
+    /// `doctor` advises it
     #[arg(long, conflicts_with_all = ["prefix", "versions", "off", "purge", "max_bytes"])]
     discard_from_largest: bool,
     /// Do not prompt for confirmation
@@ -93,33 +93,12 @@ pub async fn run(context: &Context, args: TrackArgs) -> Result<(), CommandError>
             .with_hint("--purge takes one key; `callboard history FOLDER` lists changes")
             .with_hint("if the key is gone from the history, write any value to it first"));
     }
-    let is_first = !tracked.enabled && matches!(action, Action::Start | Action::Limit);
-    let changes_rule = (is_first || action == Action::DiscardFromLargest)
-        && tracked.can_discard_from_largest
-        && !tracked.discards_from_largest;
-    let question = if is_first || changes_rule {
-        context.note(format_args!(
-            "after {}, releases before {} can neither join this cluster nor read its data, snapshots \
-             or backups",
-            if is_first { "the first `track`" } else { "this" },
-            if changes_rule { "0.8.0" } else { "0.7.0" }
-        ));
-        Some("Continue?".to_owned())
-    } else {
-        loss(&tracked, &request)
-    };
-    if let Some(question) = question.filter(|_| !args.yes)
+    if let Some(question) = loss(&tracked, &request).filter(|_| !args.yes)
         && !context.confirm(&question)?
     {
         return Err(CommandError::failure("nothing was changed"));
     }
     let response = context.call(request.clone()).await?;
-    if is_first && changes_rule {
-        let rule = TrackRequest { action: Action::DiscardFromLargest.into(), ..<_>::default() };
-        if let Err(error) = context.call(rule).await {
-            context.note_error(&error.with_hint("run `callboard track --discard-from-largest`"));
-        }
-    }
     if action == Action::Purge {
         purge::finish(context, &response).await?;
     }
@@ -165,7 +144,7 @@ fn list(context: &Context, tracked: ListTrackedResponse) -> Result<(), CommandEr
         let (count, name) = (number_of_versions(it.discarded), shown_prefix(&it.prefix));
         context.note(format_args!("warning: the size limit has discarded {count} of {name}"));
     }
-    if prefixes.len() > 1 && !discards_from_largest && list.0.can_discard_from_largest {
+    if prefixes.len() > 1 && !discards_from_largest {
         context.note(
             "one busy prefix can push out the versions of all others; `callboard track \
              --discard-from-largest` prevents that",

@@ -3,12 +3,12 @@
 use callboard_client::{
     error::CommandError,
     input::{arguments::parse_number, quoting::unquote},
-    output::go_quoted,
     rpc::api::etcdserverpb::{
         Compare,
         compare::{CompareResult, CompareTarget, TargetUnion},
     },
 };
+use callboard_common::quoting::go_quoted;
 
 /// The parts of a condition that could be parsed.
 #[derive(Default)]

@@ -15,6 +15,7 @@ use callboard_client::{
     rpc::api::etcdserverpb::{RequestOp, TxnRequest, request_op::Request},
     settings::{Program, accept_values_of_etcdctl},
 };
+use callboard_common::text::BYTE_ORDER_MARK;
 use clap::{Command, FromArgMatches as _, Subcommand as _};
 
 use crate::commands::{del::DelArgs, get::GetArgs, put::PutArgs};
@@ -102,7 +103,8 @@ impl<R: BufRead> Input<R> {
         let mut items = Vec::new();
         while !self.has_ended {
             let line = self.read_line()?;
-            let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
+            // A line is not decoded, because its keys and values may be any bytes.
+            let line = line.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(&line).trim_ascii();
             if line.is_empty() {
                 break;
             }

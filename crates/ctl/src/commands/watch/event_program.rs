@@ -8,7 +8,7 @@ use std::{
 use callboard_client::{
     context::Context,
     error::CommandError,
-    output::{go_quoted, without_control_characters},
+    output::without_control_characters,
     rpc::api::{etcdserverpb::WatchResponse, mvccpb::Event},
     settings::Program,
     system::{
@@ -16,6 +16,7 @@ use callboard_client::{
         supervisor,
     },
 };
+use callboard_common::quoting::go_quoted;
 
 /// Runs watches that start programs. On a terminating signal, stops the running programs and then
 /// terminates this process.

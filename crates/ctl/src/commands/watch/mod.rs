@@ -15,7 +15,6 @@ use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus, LOG_IN_HINT},
     input::arguments::parse_option_number,
-    output::go_quoted,
     rpc::{
         RpcError,
         api::etcdserverpb::{WatchCreateRequest, WatchResponse},
@@ -23,6 +22,7 @@ use callboard_client::{
     },
     settings::{self, Program},
 };
+use callboard_common::{error_messages, quoting::go_quoted};
 use tokio::sync::mpsc;
 
 use self::{event_program::run_program, responses::WatchReport, restore::Position};
@@ -269,7 +269,7 @@ fn print_end(
     let denial = denial.map(|it| format!("\n{it}")).unwrap_or_default();
     let (cause, response) = match ended {
         Ok(response) if response.compact_revision != 0 => {
-            let cause = "etcdserver: mvcc: required revision has been compacted";
+            let cause = error_messages::COMPACTED;
             (cause.to_owned(), response)
         }
         Ok(WatchResponse { created: true, cancel_reason, .. }) => {

@@ -26,8 +26,8 @@ impl Procedure {
             Ok(report) => self.survey = report,
             Err(error) => {
                 let hint = if error.status == ExitStatus::BadConnection {
-                    "nothing was written; --applied-by needs the HTTP API of a member, which a port \
-                     lacks if `listen-client-http-urls` leaves it only gRPC"
+                    "nothing was written; if the member is running, check whether \
+                     `listen-client-http-urls` leaves this port only gRPC, because --applied-by needs HTTP"
                 } else {
                     "nothing was written, because the watchers cannot be listed"
                 };
@@ -57,7 +57,8 @@ impl Procedure {
         };
         if self.policy.reverts && !plan.has_trials {
             let error = CommandError::failure("--revert-on-failure requires cluster version 0.10");
-            let hint = "upgrade all members, and run `callboard cluster-version raise`";
+            let hint = "upgrade all members, and run `callboard cluster-version raise`, which rules \
+                        out a downgrade; until then, deploy with the command of release 0.9.0";
             return self.give_up(error.with_hint(hint));
         }
         let is_repeated = self.since.is_some();

@@ -14,7 +14,7 @@ mod yaml;
 
 use std::borrow::Cow;
 
-use callboard_client::input::encoding::{self, EncodingError};
+use callboard_common::text::{DecodeError, decode};
 use clap::ValueEnum as _;
 
 pub use self::problems::{Problem, suspect_character};
@@ -31,7 +31,7 @@ pub type Parsed = (Document, Vec<Problem>);
 #[derive(Debug)]
 pub enum DocumentError {
     /// The bytes are not text.
-    Encoding(EncodingError),
+    Encoding(DecodeError),
     Invalid {
         /// The errors, in the order of the document.
         errors: Vec<Problem>,
@@ -49,7 +49,7 @@ impl DocumentError {
             format!("--format {}", format.to_possible_value().unwrap_or_default().get_name())
         };
         match self {
-            DocumentError::Encoding(error) => format!("{name}, {error}"),
+            DocumentError::Encoding(error) => format!("{name}: {error}"),
             DocumentError::Invalid { errors, detected } => {
                 let hint = detected.map(|format| {
                     format!(
@@ -80,9 +80,9 @@ pub fn read(
     documents: &[usize],
 ) -> Result<Parsed, DocumentError> {
     let mut is_latin1 = false;
-    let mut text = match encoding::decode(bytes) {
+    let mut text = match decode(bytes) {
         // The traditional encoding of this format. Java falls back to it in the same way.
-        Err(EncodingError::Utf8 { .. }) if format == Some(DocumentFormat::Properties) => {
+        Err(DecodeError::InvalidUtf8 { .. }) if format == Some(DocumentFormat::Properties) => {
             is_latin1 = true;
             Cow::Owned(bytes.iter().copied().map(char::from).collect())
         }

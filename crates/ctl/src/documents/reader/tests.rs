@@ -302,21 +302,25 @@ fn encodings_and_line_endings_do_not_matter() {
     ] {
         for (mark, newline) in [("", "\n"), ("\u{feff}", "\r\n"), ("", "\r")] {
             let text = format!("{mark}{}", text.replace('\n', newline));
+            let marked = format!("\u{feff}{}", text.trim_start_matches(mark));
             for bytes in [
-                text.clone().into_bytes(),
-                text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-                text.chars().flat_map(|c| u32::from(c).to_le_bytes()).collect(),
+                text.into_bytes(),
+                marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
             ] {
                 assert_eq!(result(&bytes, Some(format), &[]), "a=é|b=1\n2", "{bytes:?}");
             }
         }
     }
-    let latin1 = result(b"a: 1\nb: \xe9", Some(Yaml), &[]);
-    assert!(
-        latin1.starts_with("error, line 2, column 4: byte 0xE9 is not valid UTF-8"),
-        "{latin1}"
-    );
+    for (bytes, format, expected) in [
+        (&b"a: 1\nb: \xe9"[..], Yaml, "line 2 is not valid UTF-8"),
+        // Neither of these is read as ISO 8859-1.
+        (b"a\0=\0\xe9\0", Properties, "line 1 has a NUL character"),
+        (b"\xff\xfea\0=", Properties, "line 1 is not valid UTF-16"),
+    ] {
+        let expected = format!("error: {expected}; save the file as UTF-8");
+        assert_eq!(result(bytes, Some(format), &[]), expected);
+    }
 }
 
 /// Set `CALLBOARD_FUZZ_RUNS` for a longer run.

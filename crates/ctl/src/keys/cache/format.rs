@@ -39,9 +39,7 @@ pub struct CacheOrigin {
     /// The sorted endpoints, or the domain and the name for DNS discovery.
     #[prost(string, repeated, tag = "1")]
     pub endpoints: Vec<String>,
-    /// The SHA-256 digest of `--cacert`. Only 0.7.0 compares it.
-    #[prost(bytes = "vec", tag = "2")]
-    pub ca_digest: Vec<u8>,
+    // Tag 2 is reserved, because existing files have it.
     #[prost(string, tag = "3")]
     pub user: String,
     /// The common name in `--cert`, which a renewal keeps.
@@ -116,7 +114,6 @@ mod tests {
         CachedKeys {
             origin: CacheOrigin {
                 endpoints: vec!["n1:2379".to_owned()],
-                ca_digest: vec![7; DIGEST_BYTES],
                 user: "web".to_owned(),
                 common_name: Some("host".to_owned()),
             },
@@ -135,7 +132,8 @@ mod tests {
     fn version_1_is_read_and_any_corruption_is_detected() {
         let golden = include_bytes!("version-1.cache");
         assert_eq!(CachedKeys::from_file(golden), Some(sample()));
-        assert_eq!(sample().to_file(), golden);
+        // The golden file also has the reserved field.
+        assert_eq!(CachedKeys::from_file(&sample().to_file()), Some(sample()));
         for bit in 0..golden.len() * 8 {
             let mut flipped = golden.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);

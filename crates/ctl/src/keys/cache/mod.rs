@@ -14,7 +14,6 @@ use callboard_client::{error::CommandError, settings::GlobalArgs};
 use callboard_common::platform::{self, Boot};
 use callboard_common::{go_values::format_duration, tls::summary::CertificateSummary};
 use rustix::process::{getegid, geteuid, getgroups};
-use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 
 use self::format::{CacheOrigin, HostTime, MAGIC};
@@ -77,9 +76,7 @@ impl CacheFile {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let keys = CachedKeys::from_file(&bytes).ok_or(CacheError::Corrupt)?;
-        // A CA file changes whenever a CA is renewed or added.
-        let ca_digest = self.origin.ca_digest.clone();
-        if (CacheOrigin { ca_digest, ..keys.origin.clone() }) != self.origin {
+        if keys.origin != self.origin {
             return Err(CacheError::OtherOrigin);
         }
         let age = keys.age(&now()).ok_or(CacheError::UnknownAge)?;
@@ -182,10 +179,8 @@ fn origin(global: &GlobalArgs) -> Result<CacheOrigin, CommandError> {
             || CommandError::input(format!("--cert {}: invalid certificate", path.display()));
         summary.map(|summary| summary.common_name).ok_or_else(invalid)
     };
-    let ca = global.cacert.as_deref().map(read).transpose()?;
     Ok(CacheOrigin {
         endpoints,
-        ca_digest: ca.map(|ca| Sha256::digest(ca).to_vec()).unwrap_or_default(),
         user: user.to_owned(),
         common_name: global.cert.as_deref().map(common_name).transpose()?,
     })

@@ -130,8 +130,7 @@ fn a_member_does_not_vote_in_terms_before_its_start() {
     assert_eq!(request_vote(&mut engine, 9, 4), Some(true));
 }
 
-/// The request matches that of release 0.1.0, which accepts any snapshot. A snapshot without the
-/// lost entries would not help.
+/// A snapshot without the lost entries would not help.
 #[test]
 fn a_member_that_lost_entries_gets_them_and_no_snapshot() {
     let mut engine = start(RaftStartState { membership: members(&[7, 8, 9]), ..boot() });
@@ -144,7 +143,7 @@ fn a_member_that_lost_entries_gets_them_and_no_snapshot() {
     engine.handle(RaftInput::Step(message(MessageType::MsgAppendResponse, term, last)));
     settle(&mut engine);
     let mut lost = message(MessageType::MsgAppendResponse, term, last);
-    (lost.reject, lost.reject_hint, lost.request_snapshot) = (true, 3, 1);
+    (lost.reject, lost.reject_hint, lost.request_snapshot) = (true, 3, last);
     engine.handle(RaftInput::Step(lost));
     let sent = sent(&settle(&mut engine));
     let indexes: Vec<u64> = sent.iter().flat_map(|m| m.entries.iter().map(|e| e.index)).collect();

@@ -138,7 +138,6 @@ fn a_brief_outage_of_all_links_causes_no_election() {
     assert_eq!((cluster.leaders(), cluster.engine(leader).term()), (vec![leader], term));
 }
 
-/// Release 0.1.0 never suspects its leader.
 #[test]
 fn a_follower_that_does_not_notice_causes_no_extra_delay() {
     let ticks_to_elect = |noticing: Option<usize>| {

@@ -43,8 +43,7 @@ fn a_learner_is_promoted_only_within_1000_applied_entries() {
         (19_001, 20_000, &[30, 40], "1,000 behind"),
         (19_000, 20_000, &[], "1,001 behind, although it has the whole log"),
         (1, 20_000, &[], "installing its snapshot"),
-        (0, 19_000, &[30, 40], "release 0.1.0, 1,000 behind"),
-        (0, 18_999, &[], "release 0.1.0, 1,001 behind"),
+        (0, 20_000, &[], "no applied index"),
     ] {
         assert_eq!(run(&mut leader(true), 45, Some((index, commit))), expected, "{what}");
     }

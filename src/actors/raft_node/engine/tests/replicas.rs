@@ -51,7 +51,7 @@ fn a_replica_is_promoted_neither_automatically_nor_on_request() {
     let (mut leader, id) = (member(7, &[7], 1), MemberId(replica(1)));
     for _ in 0..60 {
         acknowledge_all(&mut leader, id.0);
-        // As if the replica ran release 0.5.0.
+        // This response would get an ordinary learner promoted.
         let fields = Message { index: leader.last_index().0 + 1, ..Message::default() };
         receive(&mut leader, MessageType::MsgHeartbeatResponse, id.0, fields);
         assert!(!tick(&mut leader).contains(&RaftEffect::Promote(id)));

@@ -16,6 +16,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use callboard_common::error_messages;
 use smallvec::smallvec;
 use tokio::time::Instant;
 
@@ -61,7 +62,7 @@ const OVERHEAD_BYTES: usize = 512 << 10;
 
 const DUPLICATE_ID: RpcError =
     RpcError::new(Code::Unknown, "mvcc: duplicate watch ID provided on the WatchStream");
-const EMPTY_RANGE: RpcError = RpcError::new(Code::Unknown, "mvcc: watcher range is empty");
+const EMPTY_RANGE: RpcError = RpcError::new(Code::Unknown, error_messages::EMPTY_WATCH_RANGE);
 
 /// The state of one Watch RPC.
 ///

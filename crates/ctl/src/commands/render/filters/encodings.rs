@@ -4,6 +4,7 @@ use base64::{
     Engine as _, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use callboard_common::quoting::{shell_quoted, single_quoted};
 use minijinja::{
     Environment, Error, State, Value,
     value::{Kwargs, Rest},
@@ -94,11 +95,7 @@ fn quote(state: &State, value: &Value) -> Result<String, Error> {
     if text.contains('\0') {
         return Err(failed("quote: a shell cannot pass a nul byte".to_owned()));
     }
-    let is_safe = |c: char| c.is_ascii_alphanumeric() || "_@%+=:,./-".contains(c);
-    if !text.is_empty() && text.chars().all(is_safe) {
-        return Ok(text);
-    }
-    Ok(format!("'{}'", text.replace('\'', r#"'"'"'"#)))
+    Ok(if text.is_ascii() { shell_quoted(&text) } else { single_quoted(&text) })
 }
 
 /// Returns whether YAML rejects a character, or reads it as a line break, unless it is escaped.

@@ -8,6 +8,7 @@ mod patterns;
 mod regex;
 mod yaml;
 
+use callboard_common::text::BYTE_ORDER_MARK;
 use minijinja::{
     Environment, Error, ErrorKind, State, Value, escape_formatter, filters, value::Kwargs,
 };
@@ -34,7 +35,7 @@ pub fn add_to(environment: &mut Environment<'_>) {
     yaml::add_to(environment);
     environment.add_filter("bool", to_bool);
     environment.add_filter("from_json", |text: String| {
-        serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'))
+        serde_json::from_str::<Value>(text.trim_start_matches(BYTE_ORDER_MARK))
             .map_err(|error| failed(format!("from_json: {error}")))
     });
     // A value that was stored with `echo` ends with a newline, which the built-in versions reject.

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use callboard_common::text::BYTE_ORDER_MARK;
 use fancy_regex::Regex;
 use minijinja::{
     Environment, Error, State, Value,
@@ -64,7 +65,7 @@ fn from_yaml(state: &State, value: &Value) -> Result<Value, Error> {
 }
 
 fn documents(filter: &str, text: &str) -> Result<Vec<Value>, Error> {
-    let text = quote_strings(text.trim_start_matches('\u{feff}'));
+    let text = quote_strings(text.trim_start_matches(BYTE_ORDER_MARK));
     // The crate leaves out documents that are null, so these are found by parsing each separately.
     let events = Parser::new_from_str(&text).map_while(Result::ok);
     let mut starts: Vec<usize> = events
