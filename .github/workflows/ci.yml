@@ -28,7 +28,7 @@ jobs:
       - &checkout
         uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the tests build the previous release
+          fetch-depth: 0 # the tests build the previous release, and the linters need its files
       - &micromamba
         uses: mamba-org/setup-micromamba@v2
       - &prepare
@@ -42,7 +42,7 @@ jobs:
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/run ./check ${{ matrix.groups }}
       # The cache would keep only parts of these directories.
-      - run: rm -rf target/{clients,previous-release,tools}
+      - run: rm -rf target/{clients,linters,previous-release,tools}
         shell: bash
 
   scheduled:
