@@ -23,14 +23,23 @@ pub struct Clients<'a> {
 }
 
 enum Api<'a> {
-    Grpc { target: Target<'a>, channels: Vec<Channel>, op: Op },
+    Grpc { target: Target<'a>, channels: Vec<Channel>, clients: usize, op: Op },
     Kv(KvClients),
 }
 
 impl<'a> Clients<'a> {
     pub async fn grpc(target: Target<'a>, op: Op) -> Clients<'a> {
-        let channels = target.connect(CLIENTS).await;
-        Clients { server: target.server, api: Api::Grpc { target, channels, op } }
+        Clients::connect_grpc(target, CLIENTS, op).await
+    }
+
+    /// Connects a single client instead of 64.
+    pub async fn lone_grpc(target: Target<'a>, op: Op) -> Clients<'a> {
+        Clients::connect_grpc(target, 1, op).await
+    }
+
+    async fn connect_grpc(target: Target<'a>, clients: usize, op: Op) -> Clients<'a> {
+        let channels = target.connect(clients).await;
+        Clients { server: target.server, api: Api::Grpc { target, channels, clients, op } }
     }
 
     /// Connects clients of `/kv` that put or get single keys. `headers` are complete lines.
@@ -42,7 +51,7 @@ impl<'a> Clients<'a> {
     /// Runs the clients for `time`.
     pub async fn measure(&self, time: Duration) -> Measurement {
         let load = match &self.api {
-            Api::Grpc { target, channels, op } => target.start_on(channels, CLIENTS, *op),
+            Api::Grpc { target, channels, clients, op } => target.start_on(channels, *clients, *op),
             Api::Kv(clients) => clients.start(),
         };
         load.measure_during(self.server, sleep(time)).await.0

@@ -1,5 +1,13 @@
-//! The workloads of configuration on a single member: one write at a time, its pollers, and `/kv`.
+//! The workloads of configuration: one write at a time, its pollers, and `/kv`.
 //! The servers and a floor take turns in short rounds.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
 
 use futures_util::future::join_all;
 use tokio::{
@@ -9,11 +17,11 @@ use tokio::{
 
 use super::{
     Bench, KEYS, VALUE_BYTES,
-    clients::KvClients,
+    clients::{Clients, KvClients},
     floor::Floor,
     load::Load,
     long_polls,
-    side_by_side::{OPS, ROUND_TIME, rounds},
+    side_by_side::{self, OPS, ROUND_TIME, rounds},
     tls::Endpoint,
     v3::{Op, Target, VALUE},
 };
@@ -24,7 +32,7 @@ use crate::support::{
 
 /// The parts of [`run`].
 pub const GROUPS: [&str; 3] = ["configuration-put", "configuration-kv", "configuration-polls"];
-const TABLE: &str = "One member";
+const TABLE: &str = "Configuration";
 
 /// Starts the clients of one server for a round.
 type Start<'a> = Box<dyn Fn() -> Load + 'a>;
@@ -34,7 +42,11 @@ pub async fn run(bench: &mut Bench, programs: &[Program]) {
     let targets = join_all(servers.iter().map(Target::filled)).await;
     let sides: Vec<_> = programs.iter().zip(targets).collect();
     if is_wanted("configuration-put") {
-        lone_puts(bench, &sides).await;
+        lone_puts(bench, "One client's put", &sides).await;
+        let neighbors = BusyNeighbors::start();
+        lone_puts(bench, "One client's put on busy cores", &sides).await;
+        drop(neighbors);
+        lone_puts_on_three_members(bench, programs).await;
     }
     if is_wanted("configuration-kv") {
         plain_http(bench, &sides).await;
@@ -45,7 +57,7 @@ pub async fn run(bench: &mut Bench, programs: &[Program]) {
 }
 
 /// One client puts through gRPC. The floor is a round trip and a sync.
-async fn lone_puts(bench: &mut Bench, targets: &[(&Program, Target<'_>)]) {
+async fn lone_puts(bench: &mut Bench, name: &str, targets: &[(&Program, Target<'_>)]) {
     let (floor, (process, address)) = (Program::floor(), Floor::Syncs.start(&bench.parent));
     let echo = move || {
         let mut load = Load::default();
@@ -67,7 +79,42 @@ async fn lone_puts(bench: &mut Bench, targets: &[(&Program, Target<'_>)]) {
         let start = move || target.start_on(&channels, 1, Op::Put);
         sides.push((program, target.server.pid(), Box::new(start)));
     }
-    take_turns(bench, "One client's put", sides).await;
+    take_turns(bench, name, sides).await;
+}
+
+/// One client puts through the leader.
+async fn lone_puts_on_three_members(bench: &mut Bench, programs: &[Program]) {
+    let start = |program| Server::start_cluster(program, &bench.parent, 3, &[]);
+    let servers: Vec<_> = programs.iter().map(start).collect();
+    let mut sides = Vec::new();
+    for (program, server) in programs.iter().zip(&servers) {
+        sides.push((program, Clients::lone_grpc(Target::filled(server).await, Op::Put).await));
+    }
+    side_by_side::take_turns(bench, TABLE, "One client's put on three members", sides).await;
+}
+
+/// Threads that keep all cores busy until they are dropped.
+struct BusyNeighbors(Arc<AtomicBool>);
+
+impl BusyNeighbors {
+    fn start() -> BusyNeighbors {
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            let is_stopped = Arc::clone(&is_stopped);
+            thread::spawn(move || {
+                while !is_stopped.load(Ordering::Relaxed) {
+                    std::hint::spin_loop();
+                }
+            });
+        }
+        BusyNeighbors(is_stopped)
+    }
+}
+
+impl Drop for BusyNeighbors {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 /// 64 clients use `/kv`. The floor is actix-web alone.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{interval, sleep};
 
 use super::{
@@ -14,46 +15,47 @@ use crate::support::{
     server::{Program, Server},
 };
 
+const TABLE: &str = "CPU (ms per second)";
 /// How long the members get to finish the work that the data has caused.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-const MEASURED_TIME: Duration = Duration::from_secs(7);
+const ROUND_TIME: Duration = Duration::from_secs(3);
 const PUT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Measures one idle member, three idle members, and three members with ten puts per second.
-pub async fn run(bench: &mut Bench, program: &Program) {
-    let single = bench.start(program, &[]);
-    let millis = idle(&single).await;
-    bench.results.add_figure("CPU of one idle member (ms per second)", program, millis);
-    drop(single);
-
-    let leader = Server::start_cluster(program, &bench.parent, 3, &[]);
-    let millis = idle(&leader).await;
-    bench.results.add_figure("CPU of three idle members (ms per second)", program, millis);
-
-    let channel = Channel::open(leader.address()).await;
-    let puts = async {
-        let mut ticks = interval(PUT_INTERVAL);
-        for number in 0..=MEASURED_TIME.div_duration_f64(PUT_INTERVAL) as u64 {
-            ticks.tick().await;
-            v3::change(&channel, v3::key(0), number).await;
+/// Measures one and three members, when idle and with ten puts per second. The servers run at the same
+/// time, and their puts alternate.
+pub async fn run(bench: &mut Bench, programs: &[Program]) {
+    for (members, size) in [("One member", 1), ("Three members", 3)] {
+        let start = |program| Server::start_cluster(program, &bench.parent, size, &[]);
+        let servers: Vec<_> = programs.iter().map(start).collect();
+        join_all(servers.iter().map(Target::filled)).await;
+        let channels = join_all(servers.iter().map(|server| Channel::open(server.address()))).await;
+        sleep(SETTLE_TIME).await;
+        for (load, has_puts) in [("idle", false), ("10 writes per second", true)] {
+            for _ in 0..bench.rounds {
+                let before: Vec<_> = servers.iter().map(Server::thread_times).collect();
+                let started = now();
+                if has_puts {
+                    put_in_turn(&channels).await;
+                } else {
+                    sleep(ROUND_TIME).await;
+                }
+                let seconds = started.elapsed().as_secs_f64();
+                for ((program, server), before) in programs.iter().zip(&servers).zip(&before) {
+                    let millis = server.cpu_since(before) * 1e3 / seconds;
+                    bench.results.add_cell(TABLE, &format!("{members}, {load}"), program, millis);
+                }
+            }
         }
-    };
-    let millis = millis_per_second(&leader, puts).await;
-    let name = "CPU of three members at 10 writes per second (ms per second)";
-    bench.results.add_figure(name, program, millis);
+    }
 }
 
-async fn idle(server: &Server) -> f64 {
-    Target::filled(server).await;
-    sleep(SETTLE_TIME).await;
-    millis_per_second(server, sleep(MEASURED_TIME)).await
-}
-
-/// Returns the CPU time of all members during `work`.
-async fn millis_per_second(server: &Server, work: impl Future<Output = ()>) -> f64 {
-    let (before, started) = (server.thread_times(), now());
-    work.await;
-    let after = server.thread_times();
-    let spent = after.iter().map(|(thread, time)| time - before.get(thread).unwrap_or(&0.0));
-    spent.sum::<f64>() * 1e3 / started.elapsed().as_secs_f64()
+/// Puts a key through each channel once per [`PUT_INTERVAL`], for one round.
+async fn put_in_turn(channels: &[Channel]) {
+    let mut ticks = interval(PUT_INTERVAL / channels.len() as u32);
+    for number in 0..ROUND_TIME.div_duration_f64(PUT_INTERVAL) as u64 {
+        for channel in channels {
+            ticks.tick().await;
+            v3::change(channel, v3::key(0), number).await;
+        }
+    }
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod columns;
 mod configuration;
 mod consul;
+mod fleet;
 mod floor;
 mod folder;
 mod follow;
@@ -22,6 +23,7 @@ mod load;
 mod long_polls;
 mod mailboxes;
 mod named;
+mod operations;
 mod overhead;
 mod probe;
 mod reconnect;
@@ -31,6 +33,7 @@ mod rolling;
 mod side_by_side;
 mod tls;
 mod tracking;
+mod trials;
 mod users;
 mod v2;
 mod v3;
@@ -123,7 +126,6 @@ async fn run(bench: &mut Bench) {
         compare(bench, &programs, "handshakes", tls::handshakes).await;
         compare(bench, &programs, "cluster", cluster::throughput).await;
         compare(bench, &programs, "cluster", cluster::failover).await;
-        compare(bench, &programs, "idle", idle::run).await;
         compare(bench, &[Program::callboard()], "replicas", replicas::run).await;
         mailboxes::run(bench).await;
         programs.reverse(); // so that drift in the machine's speed affects both equally
@@ -146,6 +148,9 @@ async fn run(bench: &mut Bench) {
     if is_wanted("named") {
         named::run(bench).await;
     }
+    if is_wanted("trials") {
+        trials::run(bench).await;
+    }
     if is_wanted("rolling") {
         rolling::run(bench);
     }
@@ -167,7 +172,8 @@ async fn run(bench: &mut Bench) {
 async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     let has_secure = side_by_side::SECURE_GROUPS.into_iter().any(is_wanted);
     let has_configuration = configuration::GROUPS.into_iter().any(is_wanted);
-    if !has_secure && !has_configuration && !is_wanted("open") && !reconnect::is_selected() {
+    let has_others = ["open", "operations", "idle"].into_iter().any(is_wanted);
+    if !has_secure && !has_configuration && !has_others && !reconnect::is_selected() {
         return;
     }
     let previous = find_server(bench, "previous", Program::previous);
@@ -178,6 +184,12 @@ async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     }
     if has_secure {
         side_by_side::secure(bench, &programs).await;
+    }
+    if is_wanted("operations") {
+        operations::run(bench, &programs).await;
+    }
+    if is_wanted("idle") {
+        idle::run(bench, &programs).await;
     }
     if is_wanted("open") {
         side_by_side::open(bench, &releases).await;

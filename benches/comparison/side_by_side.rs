@@ -99,7 +99,7 @@ pub async fn open(bench: &mut Bench, programs: &[Program]) {
 }
 
 /// Runs each side once per round, in alternating order. The first round is a warm-up.
-async fn take_turns(
+pub async fn take_turns(
     bench: &mut Bench,
     table: &'static str,
     name: &str,

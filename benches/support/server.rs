@@ -300,6 +300,12 @@ impl Server {
         process::thread_times(self.pid).chain(followers).collect()
     }
 
+    /// The CPU seconds of all members since `before`, a result of [`Self::thread_times`].
+    pub fn cpu_since(&self, before: &BTreeMap<u32, f64>) -> f64 {
+        let after = self.thread_times();
+        after.iter().map(|(thread, time)| time - before.get(thread).unwrap_or(&0.0)).sum()
+    }
+
     /// Resident memory in bytes.
     pub fn resident(&self) -> u64 {
         process::resident(&self.pid.to_string())
