@@ -3,40 +3,46 @@
 //
 // Usage: node check-types.cjs FILE...
 
+const { readFileSync } = require("node:fs");
 const path = require("node:path");
-const ts = require("typescript");
+const { createFileSystemLayer } = require("typescript/fs");
+const { API, formatDiagnostics, sortAndDeduplicateDiagnostics } = require("typescript/sync");
+
+const api = new API();
 
 /** Returns the errors in the options, and in `files`. */
-function check(files, options) {
-  if (files.length === 0) return [];
+function check(files, compilerOptions) {
   // TypeScript recognizes JavaScript by its extension, so a script without one gets an alias.
-  const paths = new Map(files.map((file) => [path.extname(file) ? file : `${file}.js`, file]));
-  const host = ts.createCompilerHost(options);
-  host.readFile = (name) => ts.sys.readFile(paths.get(name) ?? name);
-  const names = [...paths.keys()];
-  const program = ts.createProgram(names, options, host);
-  return names.flatMap((name) => ts.getPreEmitDiagnostics(program, program.getSourceFile(name)));
+  const rootFiles = files.map((file) => path.resolve(path.extname(file) ? file : `${file}.js`));
+  const texts = files.map((file, index) => [rootFiles[index], readFileSync(file, "utf8")]);
+  const snapshot = api.createSnapshot({
+    fileSystem: createFileSystemLayer(texts),
+    createPrograms: [{ rootFiles, compilerOptions }],
+  });
+  const [program] = snapshot.operation.createdPrograms;
+  return [
+    ...program.getProgramDiagnostics(),
+    ...program.getSyntacticDiagnostics(rootFiles),
+    ...program.getSemanticDiagnostics(rootFiles),
+  ];
 }
 
-const { config, error } = ts.readConfigFile("tsconfig.json", ts.sys.readFile);
-const { options, errors } = ts.parseJsonConfigFileContent(config, ts.sys, ".");
+const { options, errors } = api.parseConfigFile("tsconfig.json");
 // Only the dashboard runs in a browser.
 const nodeOptions = {
   ...options,
-  lib: options.lib?.filter((name) => !name.startsWith("lib.dom")),
+  lib: ["lib.es2026.d.ts"],
   types: ["node"],
   typeRoots: [path.dirname(path.dirname(require.resolve("@types/node/package.json")))],
 };
 
-const files = process.argv.slice(2);
 const isDashboard = (file) => file.startsWith("ui/");
-const diagnostics = ts.sortAndDeduplicateDiagnostics([
-  ...(error ? [error] : errors),
-  ...check(files.filter(isDashboard), options),
-  ...check(
-    files.filter((file) => !isDashboard(file)),
-    nodeOptions,
-  ),
+const diagnostics = sortAndDeduplicateDiagnostics([
+  ...errors,
+  ...Array.from(Map.groupBy(process.argv.slice(2), isDashboard), ([isInBrowser, files]) =>
+    check(files, isInBrowser ? options : nodeOptions),
+  ).flat(),
 ]);
-process.stdout.write(ts.formatDiagnostics(diagnostics, ts.createCompilerHost(options)));
+process.stdout.write(formatDiagnostics(diagnostics, api));
 process.exitCode = diagnostics.length > 0 ? 1 : 0;
+api.close();
