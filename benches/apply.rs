@@ -7,7 +7,7 @@
 //! slowest chunk.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
-use std::{convert::Infallible, hint::black_box, sync::Arc, time::Duration};
+use std::{hint::black_box, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -278,7 +278,7 @@ fn encode(state: &State) -> Vec<u8> {
     let Ok(()) = codec::encode(state, |record| {
         records.extend((record.len() as u32).to_le_bytes());
         records.extend(record);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
     records
 }

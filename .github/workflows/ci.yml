@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 60
     # The deployment and packaging tests need namespaces, loop devices and cgroups.
     container: &debian
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --cgroupns=host --init --volume /dev:/dev
     steps:
       - &checkout

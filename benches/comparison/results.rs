@@ -210,7 +210,7 @@ impl Results {
         print_table(heading, &self.polls, |row| {
             let [to_etcd, to_floor] = [etcd, FLOOR].map(|name| {
                 let other = self.polls.iter().find(|other| other.name.starts_with(name));
-                let baseline = other.map(|other| cpu(other).subject).unwrap_or_default();
+                let baseline = other.map_or_default(|other| cpu(other).subject);
                 Row { baseline, ..cpu(row) }.ratio()
             });
             let rate = number(median(&row.select(|polls| polls.per_second).subject));

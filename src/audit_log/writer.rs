@@ -265,7 +265,7 @@ fn open(options: &OpenOptions, path: &std::path::Path) -> io::Result<File> {
 /// while writing it.
 fn end_of(file: &File) -> io::Result<(u64, bool)> {
     let len = file.metadata()?.len();
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     if len > 0 {
         file.read_exact_at(&mut last, len - 1)?;
     }

@@ -164,7 +164,7 @@ fn with_two_dashes(arg: OsString) -> OsString {
 /// Parses the log level the same way a member does.
 fn log_level(text: &str) -> Result<String, String> {
     let setting = by_name("log-level");
-    let expected = setting.map(Setting::expected).unwrap_or_default();
+    let expected = setting.map_or_default(Setting::expected);
     parse_flag("log-level", text, &expected, |text| {
         let level = setting?.normalize(text);
         setting?.check(&level).ok().map(|()| level)

@@ -147,7 +147,7 @@ pub(super) fn overview(length: HelpLength) -> String {
         _ = writeln!(text, "\n{task}:  {example}");
         for name in names {
             let about = all.find_subcommand(name).and_then(Command::get_about);
-            let about = about.map(ToString::to_string).unwrap_or_default();
+            let about = about.map_or_default(ToString::to_string);
             _ = writeln!(text, "  {name:<15} {about}");
         }
     }
@@ -187,7 +187,7 @@ pub(super) fn of_serve(length: HelpLength) -> String {
             .mut_args(|arg| if arg.get_help_heading().is_some() { arg.hide(true) } else { arg })
             .after_help(SERVE_OTHER_OPTIONS);
     }
-    let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
+    let about = command.get_long_about().map_or_default(ToString::to_string);
     let about = format!("{about}\n\n{SERVE_INTRODUCTION}");
     command.about(about).bin_name("callboard serve").render_help().to_string()
 }

@@ -127,7 +127,7 @@ fn run_with(
     mut streams: StdStreams<'_>,
 ) -> u8 {
     let mut args = args.into_iter();
-    let program = args.next().map(PathBuf::from).unwrap_or_default();
+    let program = args.next().map_or_default(PathBuf::from);
     let tool = match program.file_name().and_then(OsStr::to_str) {
         Some("etcdctl") => Some(("etcdctl", Program::Etcdctl)),
         Some("etcdutl") => Some(("etcdutl", Program::Etcdutl)),
@@ -326,7 +326,7 @@ fn print_completion(
     mut args: impl Iterator<Item = OsString>,
     streams: &mut StdStreams<'_>,
 ) -> u8 {
-    let shell = args.next().map(|shell| shell.to_string_lossy().into_owned()).unwrap_or_default();
+    let shell = args.next().map_or_default(|shell| shell.to_string_lossy().into_owned());
     if shell.starts_with('-') {
         return print_help(std::iter::once("completion".into()), streams);
     }

@@ -131,7 +131,7 @@ fn initial_cluster(config: &Config, raw: &RawSettings) -> Result<Vec<InitialMemb
         return Ok(vec![InitialMember { name: config.name.clone(), peer_urls }]);
     }
     parse_members(&text).map_err(|error| {
-        let pairs = by_name(NAME).map(Setting::expected).unwrap_or_default();
+        let pairs = by_name(NAME).map_or_default(Setting::expected);
         raw.expected(NAME, pairs + &invalid_part(&text, &error.0))
     })
 }

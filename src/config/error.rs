@@ -189,5 +189,5 @@ impl ConfigError {
 
 /// Returns the message suffix `, did you mean …?`, or nothing if there is no suggestion.
 pub(super) fn did_you_mean(suggestion: Option<&str>) -> String {
-    suggestion.map(|name| format!(", did you mean {name}?")).unwrap_or_default()
+    suggestion.map_or_default(|name| format!(", did you mean {name}?"))
 }

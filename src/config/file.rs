@@ -172,7 +172,7 @@ fn key_of_unquoted_text(line: &str) -> Option<&str> {
 /// pages may contain them, and they look like ordinary spaces.
 fn no_break_space_hint(text: &str) -> String {
     let line = text.lines().position(|line| line.contains('\u{a0}'));
-    line.map(|line| format!("; line {} has a no-break space", line + 1)).unwrap_or_default()
+    line.map_or_default(|line| format!("; line {} has a no-break space", line + 1))
 }
 
 /// Parses the documents of a YAML file.
@@ -183,7 +183,7 @@ fn yaml(text: &str) -> Result<Vec<Tree>, String> {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
         // `010` and `1_000` are numbers (8 and 1000) only for options that are numbers.
         leading_zero_numbers_as_strings: true,
-        underscored_numbers_as_strings: true,
+        allow_numeric_underscores: false,
         with_snippet: false,
     };
     serde_saphyr::from_multiple_with_options(text, options).map_err(|error| error.to_string())

@@ -242,7 +242,7 @@ fn config_error(error: clap::Error) -> ConfigError {
         _ => None,
     };
     let dashless = |text: String| text.trim_start_matches('-').to_owned();
-    let invalid = context(ContextKind::InvalidArg).map(dashless).unwrap_or_default();
+    let invalid = context(ContextKind::InvalidArg).map_or_default(dashless);
     let ends_name = |c: char| c == '=' || c.is_whitespace(); // the message must be one line
     let name = invalid.split(ends_name).next().unwrap_or_default().to_owned();
     // clap also suggests long names that merely have the same letters.

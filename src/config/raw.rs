@@ -116,7 +116,7 @@ impl RawSettings {
     /// Returns the value of `name` or its default, with its source.
     pub(super) fn effective(&self, name: &'static str) -> RawSetting {
         self.get(name).cloned().unwrap_or_else(|| {
-            let default = by_name(name).map(|s| s.default.to_owned()).unwrap_or_default();
+            let default = by_name(name).map_or_default(|s| s.default.to_owned());
             RawSetting::new(default, ValueSource::Default(name))
         })
     }

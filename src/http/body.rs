@@ -1,7 +1,6 @@
 //! Reads request bodies, enforcing size and time limits.
 
 use std::{
-    convert::Infallible,
     future::{Ready, ready},
     time::Duration,
 };
@@ -52,8 +51,8 @@ pub enum BodyError {
 pub struct RequestBody(HttpRequest);
 
 impl FromRequest for RequestBody {
-    type Error = Infallible;
-    type Future = Ready<Result<RequestBody, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<RequestBody, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         ready(Ok(RequestBody(request.clone())))

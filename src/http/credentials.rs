@@ -2,7 +2,6 @@
 //! certificates. Also builds the challenge that asks for them.
 
 use std::{
-    convert::Infallible,
     future::{Ready, ready},
     sync::Arc,
 };
@@ -76,8 +75,8 @@ impl Challenge {
 
 /// Extracts the credentials of a `/v2` request.
 impl FromRequest for Credentials {
-    type Error = Infallible;
-    type Future = Ready<Result<Credentials, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Credentials, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         let authorization = authorization(request);

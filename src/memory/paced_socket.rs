@@ -199,7 +199,7 @@ impl AsyncWrite for PacedSocket {
             left -= len;
             (len > 0).then(|| IoSlice::new(&slice[..len]))
         });
-        let result = match &allowed.collect::<SmallVec<[_; 4]>>()[..] {
+        let result = match &allowed.collect::<SmallVec<_, 4>>()[..] {
             [slice] => Pin::new(&mut self.io).poll_write(cx, slice),
             slices => Pin::new(&mut self.io).poll_write_vectored(cx, slices),
         };

@@ -198,7 +198,7 @@ impl MemoryStatus {
         let take = |left: i64| (left > 0).then(|| left - bytes as i64);
         bytes == 0
             || self.policy().peer_bytes.is_none()
-            || self.peer_allowance.fetch_update(Relaxed, Relaxed, take).is_ok()
+            || self.peer_allowance.try_update(Relaxed, Relaxed, take).is_ok()
     }
 }
 

@@ -2,9 +2,7 @@
 //!
 //! On SIGTERM or SIGINT, it completes in-flight requests, ends watches, and returns.
 
-use std::{
-    convert::Infallible, future::pending, io, net::TcpListener, rc::Rc, sync::Arc, time::Duration,
-};
+use std::{future::pending, io, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
 
 use actix_http::{
     ConnectionType, HttpMessage as _, HttpService, Method, Payload, Request, Response, StatusCode,
@@ -207,7 +205,7 @@ fn connection_service(
         // The proxy does not know whether the members require credentials.
         let is_own_host = hosts.allows(request.head(), || false);
         let response = respond(Arc::clone(&proxy), request, is_own_host);
-        async move { Ok::<_, Infallible>(response.await) }
+        async move { Ok::<_, !>(response.await) }
     });
     let body_bytes_max = for_accept.body_bytes_max;
     let http = HttpService::build()
@@ -330,6 +328,7 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request, is_own_host: bool) -> P
 
 /// Reads the entire request for forwarding. The permit accounts for the body's memory. On error,
 /// returns a response and a reason for the metrics.
+#[expect(clippy::result_large_err, reason = "the error is a response")]
 async fn read_request(
     proxy: &Arc<Proxy>,
     request: &Request,

@@ -167,6 +167,7 @@ async fn dial(
 
 /// Sends a request and waits for the response head. If nothing was sent, the error contains the
 /// request.
+#[expect(clippy::result_large_err, reason = "the error holds the request")]
 async fn exchange(
     mut connection: UpstreamConnection,
     request: Request<Full<Bytes>>,

@@ -129,7 +129,7 @@ impl PublishedState {
             to,
             protocol: PROTOCOL,
             server_version: env!("CARGO_PKG_VERSION").to_owned(),
-            peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            peer_urls: own.map_or_default(|member| member.peer_urls.clone()),
             memory_bytes: self.announced_memory(),
             store_bytes_max,
             introduction: self.introduce(),

@@ -115,7 +115,7 @@ impl Sessions {
     /// Records that `state` builds on a snapshot at `index`. Call this before any request sees the state.
     pub fn snapshot_loaded(&self, index: Index, state: &State) {
         // Disabling authentication invalidates all tokens.
-        self.gap.send_replace(Some(index).filter(|_| index.0 > 0 && state.auth().enabled()));
+        self.gap.send_replace((index.0 > 0 && state.auth().enabled()).then_some(index));
     }
 
     /// Makes the tokens due as soon as they are used, so that their logins stay in the log for a restart.

@@ -149,7 +149,7 @@ impl ApiContext {
 
 type LeaderReply = Result<Vec<LeaseState>, LeaseRequestError>;
 /// The unanswered attempts of one request to the leader.
-type Attempts = SmallVec<[ReplyReceiver<LeaderReply>; 1]>;
+type Attempts = SmallVec<ReplyReceiver<LeaderReply>, 1>;
 
 /// Waits for the reply to any attempt, and removes that attempt. Never completes if there is none.
 async fn first_reply(attempts: &mut Attempts) -> Result<LeaderReply, MailboxError> {

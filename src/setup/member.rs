@@ -37,7 +37,7 @@ pub fn add_member(
     let (name, role) = (&new.name, if wants_replica { "replica" } else { "member" });
     let mut dir = ClusterDir::find(directory, console.environment)?;
     let mut cluster = RunningCluster::require(&mut dir, console.environment)?;
-    let earlier = dir.state.members.get(name).map(|it| it.peer_urls.clone()).unwrap_or_default();
+    let earlier = dir.state.members.get(name).map_or_default(|it| it.peer_urls.clone());
     let was_described = dir.description.member(name).is_some();
     let may_be_running = wants_replica
         && dir.state.former_replicas.contains(name)

@@ -150,7 +150,7 @@ impl RunningCluster {
         member: Option<&MemberAddress>,
         entry: Option<&Member>,
     ) -> Vec<String> {
-        let mut own = member.map(|member| dir.client_urls(member)).unwrap_or_default();
+        let mut own = member.map_or_default(|member| dir.client_urls(member));
         own.extend(entry.iter().flat_map(|entry| entry.client_ur_ls.clone()));
         self.endpoints.iter().filter(|url| own.contains(url)).cloned().collect()
     }

@@ -113,7 +113,7 @@ pub enum Refusal {
     )]
     Rejected(RejoinRejection),
     /// The member's files are corrupt or incomplete, and it is not replaced automatically.
-    #[error("{cause}{}", .reason.map(|reason| format!("; {reason}")).unwrap_or_default())]
+    #[error("{cause}{}", .reason.map_or_default(|reason| format!("; {reason}")))]
     Unusable {
         /// The problem with the files.
         cause: String,

@@ -190,9 +190,9 @@ impl Startup {
             DiskState::Unusable { is_failing: true, .. } => {
                 self.keep_files(NotReplaced::FailingDisk)
             }
-            DiskState::Unusable { known, .. } => StartupStep::Discover(Some(
-                known.clone().map(|(_, members)| members).unwrap_or_default(),
-            )),
+            DiskState::Unusable { known, .. } => {
+                StartupStep::Discover(Some(known.clone().map_or_default(|(_, members)| members)))
+            }
             DiskState::Superseded(_) if !may_rejoin => StartupStep::Hold(None),
             DiskState::Superseded(Caller { member, peer_urls, .. }) => {
                 let caller =

@@ -49,9 +49,9 @@ pub struct ApplyOutcome {
     /// The result for the proposer.
     pub applied: Applied,
     /// The new revisions, for watchers: at most one, plus one for each lease that ended.
-    pub records: SmallVec<[Arc<RevisionRecord>; 1]>,
+    pub records: SmallVec<Arc<RevisionRecord>, 1>,
     /// The changed leases, for the leader's timers.
-    pub leases: SmallVec<[LeaseChange; 2]>,
+    pub leases: SmallVec<LeaseChange, 2>,
 }
 
 impl ApplyOutcome {

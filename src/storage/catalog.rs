@@ -146,13 +146,13 @@ impl ServiceCatalog {
 
     /// Returns the key range of one service, or of all services.
     pub fn span(&self, service: Option<&str>) -> KeySpan {
-        let service = service.map(|name| format!("{name}/")).unwrap_or_default();
+        let service = service.map_or_default(|name| format!("{name}/"));
         KeySpan::of_prefix(format!("{}{service}", self.prefix).as_bytes())
     }
 
     /// Returns the instances of one service, or of all services, ordered by service and ID.
     pub fn instances(&self, service: Option<&str>) -> impl Iterator<Item = &Registration> {
-        self.with_sort_prefix(&service.map(|name| sort_key(name, "")).unwrap_or_default())
+        self.with_sort_prefix(&service.map_or_default(|name| sort_key(name, "")))
     }
 
     /// Returns the instances of all services whose name equals `service`, ignoring ASCII case.

@@ -121,7 +121,7 @@ impl fmt::Display for Fingerprints {
         self.0.values().enumerate().try_for_each(|(at, it)| {
             let ((term, index), separator) = (it.position, if at == 0 { "" } else { "," });
             let doubt = if it.is_committed { "" } else { "?" };
-            let checksum = it.checksum.map(|checksum| format!(":{checksum:x}")).unwrap_or_default();
+            let checksum = it.checksum.map_or_default(|checksum| format!(":{checksum:x}"));
             write!(f, "{separator}{:x}:{:x}:{:x}{checksum}{doubt}", term.0, index.0, it.previous.0)
         })
     }

@@ -181,7 +181,7 @@ impl KnownPeers {
     /// Stores the memory limit of a recorded peer durably, if it has changed.
     pub fn record_memory(&mut self, id: MemberId, bytes: Option<u64>) -> Result<(), DiskError> {
         if self.memory_limits.get(&id).copied() != bytes {
-            let line = bytes.map(|bytes| bytes.to_string()).unwrap_or_default();
+            let line = bytes.map_or_default(|bytes| bytes.to_string());
             self.write_line(&format!("{id:x}{MEMORY_SUFFIX}"), &line)?;
             self.memory_limits.remove(&id);
             self.memory_limits.extend(bytes.map(|bytes| (id, bytes)));

@@ -41,7 +41,7 @@ impl RecordFile for WatchersRecord {
 /// Returns the watchers. There are none if the file is missing, corrupt or another member's.
 pub fn load(disk: &dyn Disk, path: &Path, member: MemberId) -> StoredNames {
     let record = WatchersRecord::read(disk, path).ok().flatten();
-    record.filter(|record| record.member == member).map(|it| it.watchers).unwrap_or_default()
+    record.filter(|record| record.member == member).map_or_default(|it| it.watchers)
 }
 
 /// Stores the watchers durably.

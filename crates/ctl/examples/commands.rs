@@ -51,7 +51,7 @@ impl LocalData for NoLocalData {
 
 fn main() -> ExitCode {
     let mut args = env::args_os();
-    let name = args.next().map(PathBuf::from).unwrap_or_default();
+    let name = args.next().map_or_default(PathBuf::from);
     let program = match name.file_name().and_then(|name| name.to_str()) {
         Some("etcdctl") => Program::Etcdctl,
         Some("etcdutl") => Program::Etcdutl,

@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ErrorKind};
 
 /// Returns the error message for arguments that clap rejected.
 pub fn message(error: &clap::Error) -> String {
-    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let context = |kind| error.get(kind).map_or_default(ToString::to_string);
     let argument = context(ContextKind::InvalidArg);
     let flag = argument.split([' ', '[', '=']).next().unwrap_or_default();
     let value = context(ContextKind::InvalidValue);
@@ -37,7 +37,7 @@ pub fn message(error: &clap::Error) -> String {
 
 /// Returns the option if the error is an empty `--cacert`, `--cert` or `--key`.
 pub fn empty_tls_option(error: &clap::Error) -> Option<&'static str> {
-    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let context = |kind| error.get(kind).map_or_default(ToString::to_string);
     let is_empty =
         error.kind() == ErrorKind::InvalidValue && context(ContextKind::InvalidValue).is_empty();
     let argument = context(ContextKind::InvalidArg);
@@ -47,7 +47,7 @@ pub fn empty_tls_option(error: &clap::Error) -> Option<&'static str> {
 
 /// Whether the error is an unknown `--write-out` value.
 pub fn is_unknown_format(error: &clap::Error) -> bool {
-    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let context = |kind| error.get(kind).map_or_default(ToString::to_string);
     error.kind() == ErrorKind::InvalidValue
         && context(ContextKind::InvalidArg).starts_with("--write-out")
         && !context(ContextKind::InvalidValue).is_empty()

@@ -228,7 +228,7 @@ fn parse<L: Parser>(
     let mut command = settings::accept_values_of_etcdctl(plain.clone());
     let mut matches = command.try_get_matches_from_mut(&args).map_err(|error| {
         // Help is easier to read without the values of boolean options.
-        let help = Some(plain).filter(|_| error.kind() == ErrorKind::DisplayHelp);
+        let help = (error.kind() == ErrorKind::DisplayHelp).then_some(plain);
         let help = help.and_then(|command| command.try_get_matches_from(&args).err());
         help.filter(|help| help.kind() == ErrorKind::DisplayHelp).unwrap_or(error)
     })?;

@@ -1,9 +1,6 @@
 //! Reports the progress of a migration to users and scripts.
 
-use std::{
-    convert::Infallible,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use callboard_client::{
     context::Context, error::CommandError, progress::Progress, settings::Format,
@@ -47,7 +44,7 @@ impl Status {
         context: &Context,
         source: &V3Cluster<'_>,
         when_current: impl FnOnce(),
-    ) -> Result<Infallible, CommandError> {
+    ) -> Result<!, CommandError> {
         let progress = Progress::waiting(context, "comparing the clusters");
         let mut when_current = Some(when_current);
         let mut printed: Option<(Instant, Activity)> = None;

@@ -68,7 +68,7 @@ impl DnsUser {
         }
         let permissions =
             self.0.as_ref().and_then(|user| auth.permissions_of(user, auth.revision()));
-        permissions.map(|permissions| permissions.readable_part(keys)).unwrap_or_default()
+        permissions.map_or_default(|permissions| permissions.readable_part(keys))
     }
 }
 

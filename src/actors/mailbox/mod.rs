@@ -184,11 +184,11 @@ impl MailboxLimiter {
         };
         // Most mailboxes do not count bytes.
         if bytes > 0
-            && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err()
+            && self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err()
         {
             return None;
         }
-        let acquired = self.depth.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |depth| {
+        let acquired = self.depth.try_update(Ordering::Relaxed, Ordering::Relaxed, |depth| {
             (depth < capacity).then_some(depth + 1)
         });
         let Ok(depth) = acquired else {

@@ -159,7 +159,7 @@ async fn upgrade(
     }
     if status != StatusCode::SWITCHING_PROTOCOLS {
         let body = Limited::new(response.into_body(), REJECTION_BYTES_MAX).collect().await;
-        let text = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
+        let text = body.map_or_default(http_body_util::Collected::to_bytes);
         let text =
             String::from_utf8_lossy(&text).trim().lines().next().unwrap_or_default().to_owned();
         return Err(ConnectFailure::Rejected { status: status.as_u16(), text });

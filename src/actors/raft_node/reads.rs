@@ -64,7 +64,7 @@ impl PendingReads {
 
     /// Handles the read index of a round. Returns its reads if that entry is applied already.
     pub fn round_done(&mut self, context: &[u8], index: Index, applied: Index) -> Vec<ReadId> {
-        let mut numbers = context.chunks_exact(8).filter_map(|number| number.try_into().ok());
+        let mut numbers = context.as_chunks().0.iter().copied();
         let mut next = || numbers.next().map(u64::from_be_bytes);
         let own = next() == Some(self.member.0) && next() == Some(self.boot);
         let round = own.then(next).flatten();

@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{
     SubscriptionId,
@@ -38,7 +38,7 @@ pub struct RangeSubscribers {
 struct SubscriberGroup {
     channel: Arc<WatchChannel>,
     tags: WatchTags,
-    ids: SmallVec<[SubscriptionId; 2]>,
+    ids: SmallVec<SubscriptionId, 2>,
 }
 
 impl RangeSubscribers {
@@ -109,8 +109,8 @@ fn groups<'a>(
     let mut groups = Vec::new();
     let mut subscribers = subscribers.peekable();
     while let Some((first, RangeSubscriber { tag, channel })) = subscribers.next() {
-        let (mut ids, mut tags): (SmallVec<[_; 2]>, SmallVec<[_; 2]>) =
-            (smallvec![first], smallvec![*tag]);
+        let (mut ids, mut tags): (SmallVec<_, 2>, SmallVec<_, 2>) =
+            (SmallVec::from([first]), SmallVec::from([*tag]));
         while let Some((id, subscriber)) =
             subscribers.next_if(|(_, next)| Arc::ptr_eq(&next.channel, channel))
         {

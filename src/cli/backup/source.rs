@@ -67,7 +67,7 @@ impl Source {
         let failed = |error| CommandError::Io(location.clone(), error);
         let mut stored = destination.open_reader().map_err(failed)?;
         let cluster = cluster.or(args.cluster);
-        let prefix = cluster.map(|cluster| format!("{:016x}/", cluster.0)).unwrap_or_default();
+        let prefix = cluster.map_or_default(|cluster| format!("{:016x}/", cluster.0));
         let catalogs = Listing::by_cluster(stored.list(&prefix, "").map_err(failed)?);
         if catalogs.is_empty() {
             return Err(match cluster {

@@ -128,7 +128,7 @@ async fn respond(
 /// Lists the users that have presented a certificate to this member.
 fn certificates(api: &ConnectionContext) -> Vec<u8> {
     let port = api.monitoring.certificates.iter().find(|(of, _)| *of == "client");
-    let logins = port.map(|(_, metrics)| metrics.connections.logins()).unwrap_or_default();
+    let logins = port.map_or_default(|(_, metrics)| metrics.connections.logins());
     serde_json::to_vec(&logins).expect("the logins are plain data")
 }
 

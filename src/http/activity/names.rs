@@ -81,7 +81,7 @@ async fn follow(api: Arc<ApiContext>, id: MemberId) {
             sleep(UNSTARTED_DELAY).await;
             continue;
         }
-        let after = known.take().map(|version| format!("?after={version}")).unwrap_or_default();
+        let after = known.take().map_or_default(|version| format!("?after={version}"));
         let (target, limit) = (format!("{NAMES_PATH}{after}"), POLL_TIME + peers::TIMEOUT);
         let mut pause = RETRY_DELAY;
         match peers::fetch::<NameList>(&api, &client, &member, &target, limit).await {

@@ -84,7 +84,7 @@ fn start_trace(request: &HttpRequest) -> RequestTrace {
         agent = DASHBOARD_AGENT.as_bytes();
     }
     let start = |connection| RequestTrace::new(&connection, agent, text(FORWARDED_FOR));
-    tracked_connection(request).map(start).unwrap_or_default()
+    tracked_connection(request).map_or_default(start)
 }
 
 /// Logs a request to an API. The RPC table logs those to the gateway. The query is omitted, because

@@ -156,7 +156,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MonitoredStream<S> {
         let (pings, opened, has_calls) =
             (&mut this.pings, this.opened, this.activity.calls.get() > 0);
         let mut too_many = false;
-        let mut frame_ends: SmallVec<[usize; 8]> = SmallVec::new();
+        let mut frame_ends: SmallVec<usize, 8> = SmallVec::new();
         let read = &mut buf.filled_mut()[before..];
         this.read_scanner.scan(read, |frame, end| match frame {
             FrameKind::Ping => too_many |= pings.is_excessive(opened.elapsed(), has_calls),

@@ -2,7 +2,6 @@
 //! that calls [`serve`].
 
 use std::{
-    convert::Infallible,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     rc::Rc,
@@ -188,8 +187,7 @@ async fn connection(
     let time_left = HEAD_TIMEOUT.saturating_sub(started.elapsed()).max(HEAD_TIMEOUT / 10);
     // `route` stores an accepted upgrade here. The stream then runs below, in this task.
     let accepted_upgrade = std::cell::RefCell::new(None);
-    let handler =
-        async |request| Ok::<_, Infallible>(route(api, address, request, &accepted_upgrade).await);
+    let handler = async |request| Ok::<_, !>(route(api, address, request, &accepted_upgrade).await);
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(time_left)

@@ -1,7 +1,6 @@
 //! The extractor for the sender of a request to `/kv`, `/services` or a report.
 
 use std::{
-    convert::Infallible,
     future::{Ready, ready},
     pin::pin,
     sync::Arc,
@@ -33,8 +32,8 @@ pub struct HttpCaller {
 }
 
 impl FromRequest for HttpCaller {
-    type Error = Infallible;
-    type Future = Ready<Result<HttpCaller, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<HttpCaller, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
         ready(Ok(HttpCaller {

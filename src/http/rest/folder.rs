@@ -63,7 +63,7 @@ impl FolderTag {
 impl fmt::Display for FolderTag {
     /// Writes a weak tag, because the list also has the revision of the store.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let suffix = self.revision.map(stale::tag_suffix).unwrap_or_default();
+        let suffix = self.revision.map_or_default(stale::tag_suffix);
         write!(f, "W/\"{}-{}-{:08x}{suffix}\"", self.modified, self.keys, self.checksum)
     }
 }

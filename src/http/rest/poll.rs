@@ -5,7 +5,7 @@ use std::{pin::pin, rc::Rc};
 
 use actix_http::{StatusCode, header};
 use futures_util::TryFutureExt as _;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::{
     RestError, RestRequest,
@@ -84,7 +84,7 @@ impl RestRequest {
 
     /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
     fn register(&self, start: Revision) -> WatcherGuard {
-        let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
+        let (ranges, selection) = (SmallVec::from([self.key_range()]), Selection::ALL);
         let interest = Interest { api: "kv", is_long_poll: true, ranges, selection };
         let after = self.params.since.map(|since| Revision(since as u64));
         let watchers = &self.api.monitoring.watchers;

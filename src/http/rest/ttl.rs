@@ -7,7 +7,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     future::pending,
     pin::pin,
     time::Duration,
@@ -171,7 +170,7 @@ impl RestRequest {
                 sleep(SLOW_READ).await;
                 _ = Box::pin(self.renew(key_lease_alias(key))).await;
             }
-            pending::<Infallible>().await
+            pending::<!>().await
         };
         let read_index = tokio::select! {
             biased;

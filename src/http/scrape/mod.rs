@@ -267,7 +267,7 @@ fn certificates(page: &mut Page, api: &ApiContext) {
 /// Returns the common names and expiry times of the client certificates that expire soon.
 pub(super) fn expiring_clients(api: &ApiContext) -> Vec<(String, i64)> {
     let port = api.monitoring.certificates.iter().find(|(of, _)| *of == "client");
-    port.map(|(_, metrics)| metrics.connections.expiring_clients()).unwrap_or_default()
+    port.map_or_default(|(_, metrics)| metrics.connections.expiring_clients())
 }
 
 fn client_certificates(page: &mut Page, api: &ApiContext, shows_users: bool) {

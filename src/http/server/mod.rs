@@ -8,7 +8,6 @@
 //! closed.
 
 use std::{
-    convert::Infallible,
     fmt::Display,
     io,
     net::{SocketAddr, TcpListener},
@@ -340,7 +339,7 @@ fn connections<C: Connection>(
                 async move {
                     let Some(_permit) = permit else { return Ok(()) }; // above a limit: closed, and counted there
                     connection.serve(tls, http, grpc).await;
-                    Ok::<(), Infallible>(())
+                    Ok::<(), !>(())
                 }
             }))
         }
@@ -356,7 +355,7 @@ pub(super) async fn accept_and_serve<C, S>(
     security: Security,
     http: Rc<S>,
     grpc: Rc<GrpcContext>,
-) -> Result<(), Infallible>
+) -> Result<(), !>
 where
     C: Socket,
     S: Service<Parsed>,
@@ -394,7 +393,7 @@ pub(super) async fn serve<S>(
     peer: Option<SocketAddr>,
     http: Rc<S>,
     grpc: Rc<GrpcContext>,
-) -> Result<(), Infallible>
+) -> Result<(), !>
 where
     S: Service<Parsed>,
 {

@@ -110,7 +110,7 @@ impl SharedView {
         };
         let body = Some(api.budgets.events.track(connection, rendered.body.into()));
         let same = latest.take().filter(|view| *view.etag == *rendered.etag);
-        let unchanged = same.map(|view| view.unchanged).unwrap_or_default();
+        let unchanged = same.map_or_default(|view| view.unchanged);
         unchanged.advance(revision);
         let etag = rendered.etag.into();
         Ok(latest.insert(View { revision, changed_at, etag, body, unchanged }).clone())
@@ -171,7 +171,7 @@ impl SharedView {
         }
     }
 
-    async fn discard_bodies(&self) -> std::convert::Infallible {
+    async fn discard_bodies(&self) -> ! {
         loop {
             sleep(BODY_LIFETIME).await;
             if let Some(view) = &mut *self.latest.lock().await {

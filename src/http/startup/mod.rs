@@ -6,9 +6,7 @@
 
 mod backlog;
 
-use std::{
-    cell::RefCell, convert::Infallible, io, os::fd::OwnedFd, rc::Rc, sync::Arc, time::Duration,
-};
+use std::{cell::RefCell, io, os::fd::OwnedFd, rc::Rc, sync::Arc, time::Duration};
 
 use http_body_util::BodyExt as _;
 use hyper::{
@@ -199,7 +197,7 @@ impl Responder {
                 .unwrap_or_else(|| self.page(head.uri.path()));
             // An upgrade keeps its header, which proxies check. It ends the connection too.
             response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         };
         _ = http1::Builder::new()
             .serve_connection(TokioIo::new(stream), service_fn(&handler))

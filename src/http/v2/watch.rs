@@ -25,7 +25,7 @@ use std::{
 use actix_web::http::StatusCode;
 use bytes::Bytes;
 use futures_util::stream;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::task::coop::consume_budget;
 
 use super::{error::V2Error, event, headers::set_indexes};
@@ -123,7 +123,7 @@ pub async fn watch(
 
 /// Describes a watch for `/watchers`.
 fn interest(pattern: &WatchPattern, is_long_poll: bool) -> Interest {
-    let mut ranges: SmallVec<_> = smallvec![KeyRange::one(pattern.path.clone())];
+    let mut ranges: SmallVec<_, _> = SmallVec::from([KeyRange::one(pattern.path.clone())]);
     if pattern.recursive {
         let (key, range_end) = bounds_below(&pattern.path);
         ranges.push(KeyRange { key: key.into(), range_end: range_end.into() });

@@ -67,7 +67,7 @@ impl RpcHandlers {
 }
 
 /// The statement of a call, the keys that it is about, and their revision.
-pub type Parsed = (Option<Box<Confirmation>>, SmallVec<[KeyRange; 1]>, Revision);
+pub type Parsed = (Option<Box<Confirmation>>, SmallVec<KeyRange, 1>, Revision);
 
 /// Checks a call, and converts it.
 pub fn parse(request: ConfirmRequest) -> Result<Parsed, RpcError> {

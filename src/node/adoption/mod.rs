@@ -5,7 +5,7 @@ mod connections;
 mod late;
 mod preflight;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
@@ -104,7 +104,7 @@ pub(super) async fn adopt(
     };
     // Once the cluster is adopted, starting etcd again is no remedy.
     let is_late = matches!(result, Err(AdoptionError::Join(_) | AdoptionError::Late(_)));
-    let is_fenced = Some(is_fenced).filter(|_| !is_late);
+    let is_fenced = (!is_late).then_some(is_fenced);
     ports.status.borrow_mut().adoption = None;
     result.map_err(|error| RunError::Adoption { error, is_fenced })?;
     ports.refuse_clients(false).await
@@ -412,7 +412,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Keeps systemd from timing out the startup, which lasts until the operator has switched a quorum.
-async fn extend_startup_timeout() -> Infallible {
+async fn extend_startup_timeout() -> ! {
     const INTERVAL: Duration = Duration::from_secs(10);
     loop {
         systemd::notify(systemd::EXTEND_TIMEOUT);

@@ -282,10 +282,11 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
     };
     if let Some(algorithm) = algorithm {
         // The whole file is the secret, whatever its format.
-        let secret = private.filter(|secret| !secret.is_empty());
-        let secret = secret.ok_or_else(|| KeyError::NoSecret(method.to_owned()))?;
-        let sign = Some(EncodingKey::from_secret(secret));
-        return Ok(library_keys(algorithm, sign, DecodingKey::from_secret(secret)));
+        let secret = private.unwrap_or_default();
+        return match (EncodingKey::from_secret(secret), DecodingKey::from_secret(secret)) {
+            (Ok(sign), Ok(verify)) => Ok(library_keys(algorithm, Some(sign), verify)),
+            _ => Err(KeyError::NoSecret(method.to_owned())),
+        };
     }
     let (key_type, expected) =
         key_type(method).ok_or_else(|| KeyError::Method(method.to_owned()))?;

@@ -236,7 +236,7 @@ impl Authenticator {
         address: Option<IpAddr>,
         [user, password, hash]: [&str; 3],
     ) -> Result<(Check, bool), PasswordError> {
-        let source = address.map(|address| address.to_string()).unwrap_or_default();
+        let source = address.map_or_default(|address| address.to_string());
         let mut cache = lock(&self.password_cache);
         let own = cache.key(&[user, password, hash, &source]);
         if let Some(check) = cache.get(own) {

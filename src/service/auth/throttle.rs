@@ -24,7 +24,7 @@ pub struct AttemptKey([u8; 32]);
 impl AttemptKey {
     /// Creates the key. It is a digest, because user names may be long.
     pub fn of(remote: Option<IpAddr>, user: &str) -> AttemptKey {
-        let remote = remote.map(|ip| ip.to_string()).unwrap_or_default();
+        let remote = remote.map_or_default(|ip| ip.to_string());
         AttemptKey(Sha256::digest(format!("{remote} {user}")).into())
     }
 }

@@ -54,7 +54,7 @@ struct Place {
 impl CopyLimiter {
     /// Registers a write that copies the values of `keys`. It has yet to acquire their permits.
     pub fn register(&self, keys: &[&[u8]]) -> CopyPermit<'_> {
-        let mut hashes: SmallVec<[u64; 1]> =
+        let mut hashes: SmallVec<u64, 1> =
             keys.iter().map(|key| self.hasher.hash_one(key)).collect();
         hashes.sort_unstable();
         hashes.dedup();

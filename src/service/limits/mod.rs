@@ -160,7 +160,7 @@ impl Limiter {
 
     fn count(&self) -> Result<(), LimitExceeded> {
         let max = self.max().min(self.ceiling.load(Ordering::Relaxed));
-        let used = self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+        let used = self.in_use.try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             (used == 0 || used < max).then_some(used + 1)
         });
         if used.is_err() {

@@ -121,7 +121,7 @@ impl ClusterDir {
             self.description.set_option(None, option, Some(first));
         }
         for (name, value) in values {
-            self.description.set_option(Some(name), option, Some(value).filter(|_| !is_shared));
+            self.description.set_option(Some(name), option, (!is_shared).then_some(value));
         }
         let names = values.iter().map(|(name, _)| name);
         self.note_adoption(option, (!is_shared).then(|| listed(names)));

@@ -217,8 +217,7 @@ impl<'a> Installation<'a> {
             plan.changes.extend(
                 changed_files.iter().map(|it| format!("{it}: {}", summary(it, &files.others[it]))),
             );
-            let hosts =
-                |text: &str| CertificateSummary::parse(text).map(|it| it.hosts).unwrap_or_default();
+            let hosts = |text: &str| CertificateSummary::parse(text).map_or_default(|it| it.hosts);
             for (line, name) in plan.changes.iter_mut().rev().zip(changed_files.iter().rev()) {
                 let mut lost = hosts(&read_installed(name)?.unwrap_or_default());
                 lost.retain(|host| !hosts(&files.others[name]).contains(host));

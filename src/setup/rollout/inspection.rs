@@ -40,7 +40,7 @@ impl Visit<'_> {
         cluster: Option<&RunningCluster>,
         console: &mut Console<'_>,
     ) -> Result<Inspections, CommandError> {
-        let metrics = cluster.map(|it| probe::read_metrics(dir, &it.endpoints)).unwrap_or_default();
+        let metrics = cluster.map_or_default(|it| probe::read_metrics(dir, &it.endpoints));
         let mut inspections = Vec::new();
         for member in dir.listed_members() {
             if self.policy.selects(&member.name) && !self.unfinished.contains_key(&member.name) {

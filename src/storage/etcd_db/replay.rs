@@ -26,9 +26,9 @@ pub(super) struct Replay {
     extras: BTreeMap<Revision, RevisionExtras>,
     /// The revision of the last row, and its changes so far.
     open: Option<Revision>,
-    changes: SmallVec<[Change; 1]>,
+    changes: SmallVec<Change, 1>,
     /// The changes of the compacted revision. etcd 3.6 and later keep its deletions too.
-    compacted: SmallVec<[Change; 1]>,
+    compacted: SmallVec<Change, 1>,
 }
 
 impl Replay {

@@ -11,7 +11,7 @@ use crate::storage::{disk::Disk, etcd_db::MemberDatabase, mvcc::Member};
 pub fn known_members(disk: &dyn Disk, paths: &EtcdPaths) -> Vec<Member> {
     let database = MemberDatabase::open(disk, &paths.snap.join("db"));
     let membership = database.and_then(|database| database.membership());
-    membership.map(|it| it.members().to_vec()).unwrap_or_default()
+    membership.map_or_default(|it| it.members().to_vec())
 }
 
 /// Returns the IDs and the position of a member, without its peers. The position is a lower bound if
@@ -19,7 +19,7 @@ pub fn known_members(disk: &dyn Disk, paths: &EtcdPaths) -> Vec<Member> {
 pub fn survey(disk: &dyn Disk, paths: &EtcdPaths) -> Option<EtcdLog> {
     let log = log::read_tail(disk, &paths.wal)?;
     let database = MemberDatabase::open(disk, &paths.snap.join("db"));
-    let applied = database.map(|it| it.consistent_index).unwrap_or_default();
+    let applied = database.map_or_default(|it| it.consistent_index);
     let (cluster, member, end) = (log.cluster?, log.member?, log.end());
     let committed = log.commit.min(end.1).max(applied);
     Some(EtcdLog { cluster, member, end, committed, ..EtcdLog::default() })

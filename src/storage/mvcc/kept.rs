@@ -441,7 +441,7 @@ impl Item for Arc<KeyChanges> {
         &self.key
     }
     fn separator(&self) -> KeySeparator {
-        KeySeparator::from_slice(&self.key)
+        KeySeparator::from(&self.key[..])
     }
     fn ordered_bytes(key: &[u8]) -> &[u8] {
         key

@@ -53,7 +53,7 @@ impl Item for Arc<Purge> {
         &self.key
     }
     fn separator(&self) -> KeySeparator {
-        KeySeparator::from_slice(&self.key)
+        KeySeparator::from(&self.key[..])
     }
     fn ordered_bytes(key: &[u8]) -> &[u8] {
         key

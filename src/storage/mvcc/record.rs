@@ -90,9 +90,9 @@ impl KeyRecord {
     pub fn with_sub(key: &[u8], value: &[u8], head: KeyHead, sub: u32) -> Self {
         /// Longer data is assembled on the heap.
         const STACK_BYTES: usize = 512;
-        let mut data = SmallVec::<[u8; STACK_BYTES]>::with_capacity(key.len() + value.len());
-        data.extend_from_slice(key);
-        data.extend_from_slice(value);
+        let mut data = SmallVec::<u8, STACK_BYTES>::with_capacity(key.len() + value.len());
+        data.extend_from_slice_copy(key);
+        data.extend_from_slice_copy(value);
         KeyRecord::allocate(&data, key.len(), head, sub)
     }
 
@@ -357,7 +357,7 @@ pub struct RevisionRecord {
     pub refresh: bool,
     /// The changes in key order. For an [`Action::Txn`], they are in operation order, and a key may
     /// appear more than once.
-    pub changes: SmallVec<[Change; 1]>,
+    pub changes: SmallVec<Change, 1>,
     /// The positions of the changes, ordered by key and then by position. `None` if the changes are
     /// in key order without repetitions.
     pub key_order: Option<ThinArc<(), u32>>,
@@ -371,7 +371,7 @@ impl RevisionRecord {
         revision: Revision,
         time: UnixNanos,
         action: Action,
-        changes: SmallVec<[Change; 1]>,
+        changes: SmallVec<Change, 1>,
     ) -> RevisionRecord {
         let is_sorted = action != Action::Txn || changes.is_sorted_by(|a, b| a.key() < b.key());
         let key_order = (!is_sorted).then(|| {
@@ -488,7 +488,7 @@ impl RevisionRecord {
 }
 
 /// A key in an inner tree node. Short keys are stored inline.
-pub(crate) type KeySeparator = SmallVec<[u8; 32]>;
+pub(crate) type KeySeparator = SmallVec<u8, 32>;
 
 impl Item for KeyRecord {
     type Key = [u8];
@@ -497,7 +497,7 @@ impl Item for KeyRecord {
         KeyRecord::key(self)
     }
     fn separator(&self) -> KeySeparator {
-        KeySeparator::from_slice(KeyRecord::key(self))
+        KeySeparator::from(KeyRecord::key(self))
     }
     fn ordered_bytes(key: &[u8]) -> &[u8] {
         key

@@ -265,7 +265,7 @@ impl State {
     /// is counted in both, until it is compacted.
     fn kept_footprint(&self) -> Footprint {
         let mut footprint = self.trials.footprint;
-        footprint += self.kept.as_ref().map(|kept| kept.footprint).unwrap_or_default();
+        footprint += self.kept.as_ref().map_or_default(|kept| kept.footprint);
         footprint
     }
 

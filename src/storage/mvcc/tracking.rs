@@ -272,7 +272,7 @@ impl Written<'_> {
                 time: self.record.time,
                 user: same_user.or_else(|| self.user.map(Arc::from)),
                 key: last.map_or_else(|| key.into(), |last| Arc::clone(&last.key)),
-                previous: last.map(KeptChange::stamp).unwrap_or_default(),
+                previous: last.map_or_default(KeptChange::stamp),
                 before,
                 after,
             };

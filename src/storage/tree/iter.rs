@@ -11,7 +11,7 @@ use super::node::{Node, end_in, start_in};
 
 /// The subtrees that remain to be visited: one slice for each level, the deepest last. Trees that
 /// fit in memory have fewer than eight levels in practice; a deeper path is stored on the heap.
-type Path<'a, T> = SmallVec<[slice::Iter<'a, Node<T>>; 8]>;
+type Path<'a, T> = SmallVec<slice::Iter<'a, Node<T>>, 8>;
 
 /// Iterates over the items of a range in ascending order. Created by `Tree::range`.
 ///

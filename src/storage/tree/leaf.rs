@@ -17,7 +17,7 @@ pub(super) const LEAF_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct Leaf<T: Item> {
-    items: SmallVec<[T; LEAF_MAX]>,
+    items: SmallVec<T, LEAF_MAX>,
     /// The tag of each item. The remaining slots are unused.
     tags: [u32; LEAF_MAX],
 }

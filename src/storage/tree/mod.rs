@@ -295,7 +295,7 @@ impl<T: Item> Builder<T> {
                 level.push((first, Node::Inner(Arc::new(Inner::new(separators, children)))));
             }
         }
-        let root = level.pop().map(|(_, root)| root).unwrap_or_default();
+        let root = level.pop().map_or_default(|(_, root)| root);
         Tree { root, len: self.len }
     }
 }

@@ -22,7 +22,7 @@ pub(super) const LEAF_MIN: usize = LEAF_MAX / 3;
 /// nodes on the right edge have at least two.
 pub(super) const INNER_MIN: usize = INNER_MAX / 3;
 
-type Children<T> = SmallVec<[Node<T>; INNER_MAX]>;
+type Children<T> = SmallVec<Node<T>, INNER_MAX>;
 
 pub(super) enum Node<T: Item> {
     Leaf(Arc<Leaf<T>>),

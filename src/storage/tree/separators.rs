@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::{INNER_MAX, Item};
 
-type Keys<T> = SmallVec<[<T as Item>::Separator; INNER_MAX - 1]>;
+type Keys<T> = SmallVec<<T as Item>::Separator, { INNER_MAX - 1 }>;
 
 /// The sorted keys between the children of an inner node.
 #[derive(Clone)]

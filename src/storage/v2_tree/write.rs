@@ -5,7 +5,7 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{V2Code, V2StoreError, lease_id::free_lease_id, read, target::Target};
 use crate::{
@@ -28,7 +28,7 @@ pub struct V2WriteTxn<'a> {
     /// The node that the current command addresses.
     target: Target,
     /// Leases that were granted or revoked.
-    pub leases: SmallVec<[LeaseChange; 2]>,
+    pub leases: SmallVec<LeaseChange, 2>,
     /// The expiry of a granted lease, or `None` for its TTL counted from `time`. Set when replaying
     /// etcd's log, whose entries carry the exact time.
     pub lease_end: Option<UnixNanos>,
@@ -341,13 +341,13 @@ impl<'a> V2WriteTxn<'a> {
         let file = KeyRecord::new(key, value, head);
         self.state.put_key(file.clone());
         let change = Change { before, after: Some(file) };
-        self.commit(action, refresh, smallvec![change], None)
+        self.commit(action, refresh, SmallVec::from([change]), None)
     }
 
     fn remove_file(&mut self, action: Action, before: KeyRecord) -> Arc<RevisionRecord> {
         self.remove_key(&before);
         let change = Change { before: Some(before), after: None };
-        self.commit(action, false, smallvec![change], None)
+        self.commit(action, false, SmallVec::from([change]), None)
     }
 
     /// Removes a directory and everything below it that is visible to v2.
@@ -423,7 +423,7 @@ impl<'a> V2WriteTxn<'a> {
         &mut self,
         action: Action,
         refresh: bool,
-        changes: SmallVec<[Change; 1]>,
+        changes: SmallVec<Change, 1>,
         dir: Option<DirChange>,
     ) -> Arc<RevisionRecord> {
         let revision = self.state.revision.next();

@@ -56,7 +56,7 @@ pub fn list_folder(
     limit: usize,
 ) -> Page<FolderEntry> {
     let mut entries: Vec<FolderEntry> = Vec::new();
-    let start = after.map(|after| end_of_entry(folder, after)).unwrap_or_default();
+    let start = after.map_or_default(|after| end_of_entry(folder, after));
     let mut records = records_from(state, readable, start);
     while let Some(record) = records.next() {
         if entries.len() == limit {
@@ -93,7 +93,7 @@ pub fn search_keys(
     limit: usize,
 ) -> Page<KeyRecord> {
     let mut entries: Vec<KeyRecord> = Vec::new();
-    let start = after.map(|after| [after, b"\0"].concat()).unwrap_or_default();
+    let start = after.map_or_default(|after| [after, b"\0"].concat());
     let mut last: Option<&KeyRecord> = None;
     for (searched, record) in records_from(state, readable, start).enumerate() {
         if entries.len() == limit || searched == SEARCHED_KEYS_MAX {

@@ -89,7 +89,7 @@ impl<'a> Comparison<'a> {
         &self,
         start: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a [u8], Result<Difference, UnknownState>)> {
-        let single = Some(&self.keys.key[..]).filter(|_| !self.keys.is_prefix && start.is_none());
+        let single = (!self.keys.is_prefix && start.is_none()).then_some(&self.keys.key[..]);
         let keys = single.into_iter().chain(self.changed_keys(start));
         keys.map(|key| (key, self.compare(key)))
     }

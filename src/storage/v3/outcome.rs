@@ -77,7 +77,7 @@ pub struct V3ApplyOutcome {
     /// The result for the proposer.
     pub applied: V3Applied,
     /// The new revisions: at most one, plus one for each lease that ended.
-    pub records: SmallVec<[Arc<RevisionRecord>; 1]>,
+    pub records: SmallVec<Arc<RevisionRecord>, 1>,
     /// Leases that were granted or revoked.
-    pub leases: SmallVec<[LeaseChange; 2]>,
+    pub leases: SmallVec<LeaseChange, 2>,
 }

@@ -22,11 +22,11 @@ use crate::{
 pub(super) struct V3WriteTxn<'a> {
     state: &'a mut State,
     pub(super) time: UnixNanos,
-    changes: SmallVec<[Change; 1]>,
+    changes: SmallVec<Change, 1>,
     /// The paths of the directories with a TTL whose whole prefix has been deleted.
     covered_directories: Vec<Bytes>,
-    pub(super) records: SmallVec<[Arc<RevisionRecord>; 1]>,
-    pub(super) leases: SmallVec<[LeaseChange; 2]>,
+    pub(super) records: SmallVec<Arc<RevisionRecord>, 1>,
+    pub(super) leases: SmallVec<LeaseChange, 2>,
 }
 
 impl<'a> V3WriteTxn<'a> {
@@ -85,7 +85,7 @@ impl<'a> V3WriteTxn<'a> {
 
     /// Deletes keys. Returns their number, and the keys themselves if requested.
     pub(super) fn delete_range(&mut self, delete: &V3DeleteRange) -> (u64, Vec<KeyRecord>) {
-        let records: SmallVec<[KeyRecord; 1]> = match delete.keys.bounds() {
+        let records: SmallVec<KeyRecord, 1> = match delete.keys.bounds() {
             None => return (0, Vec::new()),
             Some(_) if delete.keys.is_one() => {
                 self.state.key(&delete.keys.key).into_iter().cloned().collect()

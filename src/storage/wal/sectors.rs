@@ -141,8 +141,11 @@ impl SectorFile {
 
     fn write_part(&mut self, bytes: &[u8], start: u64) -> Result<(), DiskError> {
         let buffer = self.buffer.bytes(file_len_for(bytes.len() as u64) as usize);
-        let sectors =
-            buffer.chunks_exact_mut(SECTOR as usize).zip(bytes.chunks(SECTOR_DATA as usize));
+        let sectors = buffer
+            .as_chunks_mut::<{ SECTOR as usize }>()
+            .0
+            .iter_mut()
+            .zip(bytes.chunks(SECTOR_DATA as usize));
         for (sector, (bytes, part)) in (start / SECTOR_DATA..).zip(sectors) {
             let (data, stamp_bytes) = bytes.split_at_mut(SECTOR_DATA as usize);
             data[..part.len()].copy_from_slice(part);

@@ -13,7 +13,7 @@ use callboard::{
     },
     storage::apply::Applied,
 };
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use callboard_sim::client_operations::everything;
 use callboard_sim::clients::{Ended, Kind};
@@ -80,7 +80,7 @@ fn wrote(revision: u64, before: Option<KeyRecord>) -> Ended {
         Revision(revision),
         UnixNanos(1),
         Action::Set,
-        smallvec![Change { before, after: None }],
+        SmallVec::from([Change { before, after: None }]),
     );
     Ended::Applied(Applied::V2(Ok(Arc::new(record))))
 }

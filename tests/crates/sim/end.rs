@@ -194,7 +194,7 @@ fn encoded(state: &State) -> Vec<Vec<u8>> {
     let mut records = Vec::new();
     let Ok(()) = codec::encode(state, |record| {
         records.push(record.to_vec());
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     });
     records
 }

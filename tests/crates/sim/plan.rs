@@ -367,7 +367,8 @@ fn add_deployment_faults(r: &mut Random, settings: &Settings, plan: &mut Vec<Pla
 /// Adds stalls of several election timeouts, a few of which are long enough for a transfer.
 fn add_busy_stores(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) {
     for _ in 0..r.pick(&[0, 1, 3]) {
-        let member = Some(r.below(settings.members) as usize).filter(|_| r.per_mille(700));
+        let member = r.below(settings.members) as usize;
+        let member = r.per_mille(700).then_some(member);
         let long = r.pick(&[2, 5, 5, 14]) * settings.election_ticks as u64 * HEARTBEAT;
         let at = r.below(settings.duration);
         let long = long.min(settings.duration - at);

@@ -30,8 +30,7 @@ pub fn during_bursts_as<T>(addr: SocketAddr, token: Option<&str>, check: impl Fn
 }
 
 fn send_burst(addr: SocketAddr, token: Option<&str>) {
-    let authorization =
-        token.map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
+    let authorization = token.map_or_default(|token| format!("Authorization: {token}\r\n"));
     let request = format!(
         "PUT /kv/burst HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{authorization}\
          Content-Length: 1\r\n\r\nx"

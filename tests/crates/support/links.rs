@@ -112,5 +112,5 @@ fn header(head: &[u8], name: &str) -> String {
     let lines = head.lines().take_while(|line| !line.is_empty());
     let mut values = lines.filter_map(|line| line.split_once(':'));
     let found = values.find(|(found, _)| found.eq_ignore_ascii_case(name));
-    found.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
+    found.map_or_default(|(_, value)| value.trim().to_owned())
 }

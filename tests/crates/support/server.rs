@@ -297,7 +297,7 @@ impl Server {
     /// latest lines may be missing until it exits, and [`Server::kill`] may lose them. Use
     /// [`Server::wait_for_log`] to expect a line.
     pub fn log(&self) -> String {
-        self.process.as_ref().map(Process::log).unwrap_or_default()
+        self.process.as_ref().map_or_default(Process::log)
     }
 
     /// Returns a new client.

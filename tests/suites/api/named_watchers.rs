@@ -21,7 +21,7 @@ use crate::rest_ttl::{as_user, enable_auth, get, json_of, put, rpc, send};
 fn states_in(response: &Response) -> String {
     let report: WatchersReport = serde_json::from_value(json_of(response)).unwrap();
     let state = |NamedWatcher { name, state, reason, .. }| {
-        format!("{name}={}{}", state.name(), reason.map(|it| format!(":{it}")).unwrap_or_default())
+        format!("{name}={}{}", state.name(), reason.map_or_default(|it| format!(":{it}")))
     };
     report.named.watchers.into_iter().map(state).collect::<Vec<_>>().join(" ")
 }

@@ -104,7 +104,7 @@ fn exactly_the_documented_methods_succeed() {
             };
             let target = &format!("{target}{}", if method == "PATCH" { "prefix" } else { "" });
             let example = operation["requestBody"]["content"]["application/json"].get("example");
-            let body = example.map(Value::to_string).unwrap_or_default();
+            let body = example.map_or_default(Value::to_string);
             let status = send(&server, &Request::new(method, target).body(body)).status;
             assert!((200..300).contains(&status), "{method} {target}: {status}");
             let response = operation["responses"].get(status.to_string());

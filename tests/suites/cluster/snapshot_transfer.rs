@@ -131,7 +131,7 @@ fn start_upload_test(config: UploadConfig) -> TestUpload {
             tokio::task::spawn_local(async move {
                 let serve = service_fn(async |request: hyper::Request<_>| {
                     let hello = Hello::parse(|name| request.headers().get(name)?.to_str().ok());
-                    Ok::<_, std::convert::Infallible>(
+                    Ok::<_, !>(
                         handle(&receiver, &Obstacles::default(), hello.unwrap(), request).await,
                     )
                 });

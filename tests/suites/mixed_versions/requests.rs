@@ -50,7 +50,7 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
 
 fn v2(command: &V2Command, slash: &str) -> Request {
     let content = |V2Write { dir, value, ttl, refresh }: &V2Write| {
-        let ttl = ttl.map(|ttl| ttl.to_string()).unwrap_or_default();
+        let ttl = ttl.map_or_default(|ttl| ttl.to_string());
         format!("dir={dir}&value={}&ttl={ttl}&refresh={refresh}", text(value))
     };
     let conditions = |V2Compare { prev_value, prev_index }: &V2Compare| match text(prev_value) {

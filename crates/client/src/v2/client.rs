@@ -233,7 +233,7 @@ impl Client {
     ) -> Result<Response<Bytes>, EndpointError> {
         if self.is_debug {
             let body = action.body.as_ref().map(|(_, body)| go_quoted(body.as_bytes()));
-            let body = body.map(|body| format!(" -d {body}")).unwrap_or_default();
+            let body = body.map_or_default(|body| format!(" -d {body}"));
             let server = endpoint.url.strip_suffix(&endpoint.path).unwrap_or(&endpoint.url);
             let server = server.trim_end_matches('/');
             eprintln!("cURL Command: curl -X {} {server}{path}{body}", action.method);

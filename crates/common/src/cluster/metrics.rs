@@ -55,7 +55,7 @@ impl Metrics {
     /// Returns a metric's values by one label, in the order that the member lists them. A label
     /// value may repeat if the metric has other labels.
     pub fn by_label<'a>(&'a self, name: &str, label: &str) -> impl Iterator<Item = (&'a str, f64)> {
-        let samples = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
+        let samples = self.0.get(name).map_or_default(Vec::as_slice);
         samples.iter().filter_map(move |sample| Some((sample.label(label)?, sample.value)))
     }
 
@@ -65,7 +65,7 @@ impl Metrics {
         name: &str,
         labels: [&str; N],
     ) -> impl Iterator<Item = ([&'a str; N], f64)> {
-        let samples = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
+        let samples = self.0.get(name).map_or_default(Vec::as_slice);
         samples.iter().map(move |sample| {
             (labels.map(|label| sample.label(label).unwrap_or_default()), sample.value)
         })

@@ -141,9 +141,9 @@ mod tests {
         let unit = r#"callboard_config_source_info{name="etcd",source="unit"} 1"#;
         stop(&mut state.members[2]);
         let gone = format!("etcd_network_active_peers{{Remote=\"{:x}\"}} 0", state.members[2].id);
-        for index in 0..2 {
+        for (index, member) in state.members[..2].iter_mut().enumerate() {
             let page = recorded(index).replace("etcd_network_active_peers", "removed");
-            state.members[index].metrics = changed(&page, &[unit, &gone]);
+            member.metrics = changed(&page, &[unit, &gone]);
         }
         assert_eq!(
             described(&state),

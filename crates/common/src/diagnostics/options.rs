@@ -84,7 +84,7 @@ pub(super) fn show(member: &MemberState, word: &str) -> String {
             format!("grep -i {word} /etc/default/{unit}")
         }
         (file, Launcher::Other) if uses_variables(member) => {
-            let file = file.map(|file| format!(" - {file}")).unwrap_or_default();
+            let file = file.map_or_default(|file| format!(" - {file}"));
             format!("ps eww -o args= -C callboard | tr ' ' '\\n' | grep -i {word}{file}")
         }
         (Some(file), _) => format!("grep -i {word} {file}"),

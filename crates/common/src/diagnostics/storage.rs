@@ -69,7 +69,7 @@ fn no_space(state: &ClusterState) -> Problem {
     };
     let members = || state.members.iter().filter(|member| !member.is_replica());
     let quota = members().filter_map(|member| member.quota).min();
-    let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
+    let quota = quota.map_or_default(|quota| format!(" of {}", format_size(quota)));
     let used = members().filter_map(MemberState::quota_used).reduce(f64::max);
     let voters = members().filter(|member| member.role != Role::Learner);
     let running = fullest_memory(voters, MemberState::capacity_used)

@@ -327,7 +327,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = PeerAddress::parse(&url).unwrap();
         tokio::spawn(async move {
-            for connection in 1.. {
+            for connection in 1..=9 {
                 let (mut tcp, _) = listener.accept().await.unwrap();
                 for _ in 0..2 {
                     _ = tcp.read(&mut [0; 1024]).await.unwrap();

@@ -58,6 +58,7 @@ where
     }
 
     /// Like [`Connection::send`], but on error returns the request if none of it was sent.
+    #[expect(clippy::result_large_err, reason = "the error holds the request")]
     pub async fn try_send(
         &mut self,
         request: Request<B>,

@@ -139,7 +139,7 @@ impl ExpiringClients {
         self.by_name.insert(name.to_owned(), ExpiringClient { not_after, used_at: now });
         if self.by_name.len() > CLIENTS_MAX {
             let latest = self.by_name.iter().max_by_key(|(_, client)| client.not_after);
-            let latest = latest.map(|(name, _)| name.clone()).unwrap_or_default();
+            let latest = latest.map_or_default(|(name, _)| name.clone());
             self.by_name.remove(&latest);
         }
     }

@@ -43,8 +43,7 @@ fn text(name: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = name.attr_value();
     match value.tag() {
         Tag::BmpString => {
-            let units =
-                value.data.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+            let units = value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes);
             char::decode_utf16(units).collect::<Result<_, _>>().ok()
         }
         // In practice this type always contains Latin-1.

@@ -193,7 +193,7 @@ fn problems(report: &WatchersReport, revision: u64, at_least: Option<u32>) -> Ve
 
 fn describe(watcher: &WatcherStatus) -> String {
     let WatcherStatus { client, member, api, sent_revision, .. } = watcher;
-    let absence = absence(watcher).map(|text| format!(", {text}")).unwrap_or_default();
+    let absence = absence(watcher).map_or_default(|text| format!(", {text}"));
     let who = one_line(&format!("{client} on {member}, {api}"));
     format!("  {who} {}, last sent revision {sent_revision}{absence}", range(watcher))
 }

@@ -99,7 +99,7 @@ impl Report for Alarms {
                 AlarmType::None => "",
             };
             vec![
-                member.map(|member| member.name.clone()).unwrap_or_default(),
+                member.map_or_default(|member| member.name.clone()),
                 format!("{:x}", alarm.member_id),
                 alarm.alarm().as_str_name().to_owned(),
                 next_step.to_owned(),

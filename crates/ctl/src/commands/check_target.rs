@@ -247,7 +247,7 @@ fn parse_url(url: &str) -> Option<(PeerAddress, Protocol)> {
             Some((PeerAddress::parse(&format!("http://{authority}"))?, Protocol::Tcp))
         }
         "http" | "https" => {
-            let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let query = uri.query().map_or_default(|query| format!("?{query}"));
             let request = request
                 .uri(format!("{}{query}", uri.path()))
                 .header(header::HOST, host)

@@ -104,7 +104,7 @@ fn local_time(change: &KeyChange, digits: usize) -> String {
 
 /// Returns the time of a change in UTC and without spaces, for scripts. It is empty if it is unknown.
 fn universal_time(change: &KeyChange) -> String {
-    time_of(change).map(|time| format!("{time:.6}")).unwrap_or_default()
+    time_of(change).map_or_default(|time| format!("{time:.6}"))
 }
 
 async fn print_patches(

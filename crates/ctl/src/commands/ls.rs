@@ -61,7 +61,7 @@ pub(super) struct Row {
 }
 
 pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
-    let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
+    let name = args.folder.as_ref().map_or_default(to_bytes);
     let is_long = args.long || args.total_size;
     let mut printer = Printer {
         context,
@@ -289,7 +289,7 @@ fn details(row: &Row, is_human_readable: bool) -> [String; 5] {
         Some(size) => size.to_string(),
         None => String::new(),
     };
-    let keys = row.entry.keys.map(|keys| keys.to_string()).unwrap_or_default();
+    let keys = row.entry.keys.map_or_default(|keys| keys.to_string());
     let Some(kv) = &row.key_value else {
         return [keys, size, String::new(), String::new(), String::new()];
     };

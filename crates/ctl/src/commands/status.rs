@@ -112,8 +112,7 @@ impl Overview<'_> {
             Some(Err(_)) => "failed".to_owned(),
             None => String::new(),
         };
-        let text =
-            |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
+        let text = |number: Option<u64>| number.map_or_default(|number| number.to_string());
         let (role, behind) = if member.is_replica() {
             let works = member.role == Role::Learner || self.state.is_hidden(member);
             let lag = self.state.replica_lag(member).map_or("unknown".to_owned(), format_lag);
@@ -140,8 +139,8 @@ impl Overview<'_> {
                 .and_then(|version| version.split(' ').next_back())
                 .unwrap_or_default()
                 .to_owned(),
-            member.db_size.map(format_size).unwrap_or_default(),
-            member.space_used().map(|used| format!("{:.0} %", used * 100.0)).unwrap_or_default(),
+            member.db_size.map_or_default(format_size),
+            member.space_used().map_or_default(|used| format!("{:.0} %", used * 100.0)),
             // The scheme is optional in endpoints, and omitting it makes lines fit most terminals.
             member.endpoint().trim_start_matches("http://").to_owned(),
         ]

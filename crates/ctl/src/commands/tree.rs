@@ -31,7 +31,7 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
     if context.output.format != Format::Simple {
         return Err(context.output.unsupported());
     }
-    let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
+    let name = args.folder.as_ref().map_or_default(to_bytes);
     let folder = folders::folder_prefix(&name);
     let depth = args.depth.map_or(usize::MAX, |depth| depth as usize);
     let mut walk = FolderWalk::open(context, folder.clone(), depth).await?;

@@ -3,7 +3,6 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
-    convert::Infallible,
     hash::{BuildHasher as _, RandomState},
     time::Duration,
 };
@@ -129,7 +128,7 @@ impl<'a> TrialClient<'a> {
     }
 
     /// Renews the trial for as long as it may be open.
-    pub async fn keep_open(&self) -> Infallible {
+    pub async fn keep_open(&self) -> ! {
         loop {
             sleep(RENEWAL_INTERVAL).await;
             if self.needs_renewal.get()

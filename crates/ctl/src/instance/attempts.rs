@@ -1,6 +1,6 @@
 //! Reads and writes the attempts under a rolling lock, which are the keys `LOCK/tried/WATCHER`.
 
-use std::{cell::RefCell, convert::Infallible, time::Duration};
+use std::{cell::RefCell, time::Duration};
 
 use bytes::Bytes;
 use callboard_client::{
@@ -73,7 +73,7 @@ impl<'a> Attempts<'a> {
         &self,
         link: &Link<C>,
         queue_key: &RefCell<Bytes>,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let unwritten = self.unwritten.borrow().clone();
             let Some(OwnChange(attempt)) = unwritten else {

@@ -1,6 +1,6 @@
 //! Sends the reports of a named instance to the cluster.
 
-use std::{convert::Infallible, future::pending, mem, time::Duration};
+use std::{future::pending, mem, time::Duration};
 
 use callboard_client::{
     context::Context,
@@ -56,7 +56,7 @@ impl<'a> Confirmer<'a> {
     }
 
     /// Repeats the latest report, and replaces the call when there is another.
-    pub async fn serve<C: Clone + PartialEq>(&mut self, link: &Link<C>) -> Infallible {
+    pub async fn serve<C: Clone + PartialEq>(&mut self, link: &Link<C>) -> ! {
         loop {
             tokio::select! {
                 biased;

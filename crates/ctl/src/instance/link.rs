@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, RefCell},
-    convert::Infallible,
     future::pending,
     time::Duration,
 };
@@ -132,7 +131,7 @@ impl<C: Clone + PartialEq> Link<C> {
     }
 
     /// Sends the engine its ticks.
-    pub(super) async fn keep_time(&self) -> Infallible {
+    pub(super) async fn keep_time(&self) -> ! {
         loop {
             let deadline = self.engine.borrow().deadline();
             let due = async {

@@ -1,6 +1,6 @@
 //! The option `--rolling-lock`, with which the instances of `run` or `render` apply a change in turn.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_client::{
@@ -94,7 +94,7 @@ impl<'a> RollingLock<'a> {
     }
 
     /// Carries out the engine's effects on the lock.
-    pub async fn serve<C: Clone + PartialEq>(&self, link: &Link<C>) -> Infallible {
+    pub async fn serve<C: Clone + PartialEq>(&self, link: &Link<C>) -> ! {
         tokio::select! {
             biased;
             never = self.session.serve(link, &self.attempts) => never,

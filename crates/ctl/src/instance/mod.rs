@@ -12,7 +12,7 @@ mod lock;
 mod queue;
 mod watches;
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{future::pending, time::Duration};
 
 use callboard_client::{
     context::Context, error::CommandError, rpc::api::etcdserverpb::RangeRequest,
@@ -146,11 +146,8 @@ impl<'a, R: Recipe> Instance<'a, R> {
     }
 }
 
-async fn serve_lock<C: Clone + PartialEq>(
-    lock: Option<&RollingLock<'_>>,
-    link: &Link<C>,
-) -> Infallible {
-    let Some(lock) = lock else { return pending().await };
+async fn serve_lock<C: Clone + PartialEq>(lock: Option<&RollingLock<'_>>, link: &Link<C>) -> ! {
+    let Some(lock) = lock else { pending().await };
     lock.serve(link).await
 }
 
@@ -186,7 +183,7 @@ impl<R: Recipe> Reader<'_, R> {
         link: &Link<R::Content>,
         (mut ranges, mut revision): (Vec<RangeRequest>, i64),
         follows: bool,
-    ) -> Infallible {
+    ) -> ! {
         let mut watches = Watches::new(self.context, link);
         loop {
             watches.watch(ranges, revision).await;

@@ -5,7 +5,6 @@
 
 use std::{
     cell::{Cell, RefCell},
-    convert::Infallible,
     time::Duration,
 };
 
@@ -77,11 +76,7 @@ impl<'a> QueueSession<'a> {
     }
 
     /// Stays in the queue whenever the engine wants that.
-    pub async fn serve<C: Clone + PartialEq>(
-        &self,
-        link: &Link<C>,
-        attempts: &Attempts<'_>,
-    ) -> Infallible {
+    pub async fn serve<C: Clone + PartialEq>(&self, link: &Link<C>, attempts: &Attempts<'_>) -> ! {
         let mut is_wanted = false;
         loop {
             tokio::select! {
@@ -105,11 +100,7 @@ impl<'a> QueueSession<'a> {
         self.lease.set(None);
     }
 
-    async fn stay<C: Clone + PartialEq>(
-        &self,
-        link: &Link<C>,
-        attempts: &Attempts<'_>,
-    ) -> Infallible {
+    async fn stay<C: Clone + PartialEq>(&self, link: &Link<C>, attempts: &Attempts<'_>) -> ! {
         let mut last_problem = None;
         loop {
             let Err(error) = self.stay_until_interrupted(link, attempts).await else { continue };

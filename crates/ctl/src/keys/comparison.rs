@@ -38,7 +38,7 @@ pub struct ChangedKey {
 
 impl ChangedKey {
     fn of_kept(KeyDifference { from_kv, to_kv }: KeyDifference) -> ChangedKey {
-        let key = from_kv.as_ref().or(to_kv.as_ref()).map(|it| it.key.clone()).unwrap_or_default();
+        let key = from_kv.as_ref().or(to_kv.as_ref()).map_or_default(|it| it.key.clone());
         ChangedKey { key, before: from_kv, after: to_kv }
     }
 

@@ -4,7 +4,6 @@
 //! it renews the lease, and creates no revision or event.
 
 use std::{
-    convert::Infallible,
     future::pending,
     hash::{BuildHasher as _, RandomState},
     time::Duration,
@@ -108,7 +107,7 @@ async fn try_put(
 
 /// Renews the key's lease without waiting for a busy member to catch up, which can take longer than
 /// the TTL. The heartbeat itself reports any error.
-async fn renew_during_slow_read(context: &Context, read: RangeRequest) -> Infallible {
+async fn renew_during_slow_read(context: &Context, read: RangeRequest) -> ! {
     tokio::time::sleep(SLOW_READ).await;
     let alias = key_lease_alias(&read.key);
     if let Ok(local) = context.call(RangeRequest { serializable: true, ..read }).await {

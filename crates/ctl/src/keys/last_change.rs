@@ -111,7 +111,7 @@ async fn find_parts(
         changes.iter().map(|change| write_of(change).key).collect()
     };
     let mut parts = Vec::new();
-    let mut written = transactions.first().map(|last| keys_of(last)).unwrap_or_default();
+    let mut written = transactions.first().map_or_default(|last| keys_of(last));
     for (index, earlier) in transactions.iter().enumerate().skip(1) {
         let later_index = parts.last().copied().unwrap_or(0);
         let later = transactions[later_index];

@@ -55,7 +55,7 @@ pub fn from_arguments(
             "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
         ));
     }
-    let bytes = |index: usize| keys.get(index).map(to_bytes).unwrap_or_default();
+    let bytes = |index: usize| keys.get(index).map_or_default(to_bytes);
     let (key, end) = match (bytes(0), bytes(1)) {
         (key, _) if is_from_key => (key, NO_END),
         (key, _) if is_prefix => (key.clone(), prefix_end(&key)),

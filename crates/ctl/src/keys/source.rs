@@ -282,7 +282,7 @@ impl<'a> KeySource<'a> {
     }
 
     fn cluster_reader(&self) -> RangeReader<'a> {
-        let record = self.cache.as_ref().map(CacheFile::start_record).unwrap_or_default();
+        let record = self.cache.as_ref().map_or_default(CacheFile::start_record);
         RangeReader { context: self.context, record, is_cached: false, is_stale: false }
     }
 

@@ -60,7 +60,7 @@ impl V2CommandError {
 
     /// Creates an error that includes the errors of all endpoints.
     pub fn with_detail(status: u8, error: &ClientError) -> V2CommandError {
-        let detail = error.detail().map(|detail| format!("\n{detail}")).unwrap_or_default();
+        let detail = error.detail().map_or_default(|detail| format!("\n{detail}"));
         V2CommandError { status, message: format!("Error:  {error}{detail}") }
     }
 }
@@ -199,7 +199,7 @@ impl V2Context {
         };
         if tls.cert_file.is_some() != tls.key_file.is_some() {
             let path = |file: &Option<FileSetting>| {
-                file.as_ref().map(|file| file.path.display().to_string()).unwrap_or_default()
+                file.as_ref().map_or_default(|file| file.path.display().to_string())
             };
             return Err(V2CommandError::new(format!(
                 "KeyFile and CertFile must both be present[key: {}, cert: {}]",

@@ -445,8 +445,7 @@ impl History {
                 self.overwritten.extend(known.filter(is_lost).map(|known| known.change.key));
                 continue;
             }
-            let (mut earlier, since) =
-                known.map(|it| (it.earlier, it.created_at)).unwrap_or_default();
+            let (mut earlier, since) = known.map_or_default(|it| (it.earlier, it.created_at));
             earlier.insert(change.previous.clone());
             let created_at = if change.previous.is_none() { number } else { since };
             let is_range_deletion = change.content.is_none() && deletions > 1;

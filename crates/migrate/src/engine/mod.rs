@@ -24,7 +24,7 @@ mod start;
 mod tests;
 mod writing;
 
-use std::{cell::Cell, convert::Infallible, pin::pin, time::Duration};
+use std::{cell::Cell, pin::pin, time::Duration};
 
 use futures_util::future::{Either, select, try_join, try_join3};
 use serde::Serialize;
@@ -292,7 +292,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         Ok(false)
     }
 
-    async fn mirror_leases(&self) -> Result<Infallible, Error> {
+    async fn mirror_leases(&self) -> Result<!, Error> {
         loop {
             // With `--reverse`, only the replicating process keeps an ended lease until its end is
             // copied. It would take another process's renewals for those of a returned client.
@@ -307,7 +307,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
     }
 
-    async fn renew_during_outages(&self) -> Result<Infallible, Error> {
+    async fn renew_during_outages(&self) -> Result<!, Error> {
         loop {
             self.host.sleep(TICK).await;
             if self.is_follower() {
@@ -316,7 +316,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
     }
 
-    async fn send_heartbeats(&self) -> Result<Infallible, Error> {
+    async fn send_heartbeats(&self) -> Result<!, Error> {
         loop {
             if self.stage.get() != Stage::Starting || self.status.is_standing_by.get() {
                 // The other requests reveal an error that is not temporary.
@@ -343,7 +343,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
     }
 
     /// Ends a cutover that takes too long, and says what a stalled migration is waiting for.
-    async fn watch_deadlines(&self) -> Result<Infallible, Error> {
+    async fn watch_deadlines(&self) -> Result<!, Error> {
         let mut reported_at = self.host.now();
         loop {
             self.host.sleep(TICK).await;

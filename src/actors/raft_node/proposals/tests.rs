@@ -24,7 +24,7 @@ fn with(ids: impl IntoIterator<Item = u64>) -> Proposals {
 }
 
 fn ids(forward: Option<Forward>) -> Vec<u64> {
-    let forward = forward.map(|forward| forward.proposals).unwrap_or_default();
+    let forward = forward.map_or_default(|forward| forward.proposals);
     forward.iter().map(|proposal| proposal.id.0).collect()
 }
 

@@ -260,7 +260,7 @@ impl StoreEngine {
     fn apply(&mut self, mut entries: Vec<Committed>) -> Vec<StoreEffect> {
         let mut effects = Vec::with_capacity(entries.len() + 2);
         effects.push(StoreEffect::Publish);
-        let mut records: SmallVec<[Arc<RevisionRecord>; 64]> = SmallVec::new();
+        let mut records: SmallVec<Arc<RevisionRecord>, 64> = SmallVec::new();
         let (history_bytes, mut count) = (self.state.history_bytes(), entries.len());
         for (at, entry) in entries.iter().enumerate() {
             if self.state.history_bytes() > history_bytes + BATCH_GROWTH_BYTES_MAX

@@ -18,7 +18,7 @@ fn record(revision: u64, keys: &[&[u8]]) -> RevisionRecord {
         Revision(revision),
         UnixNanos(1),
         Action::Txn,
-        keys.iter().map(change).collect::<SmallVec<_>>(),
+        keys.iter().map(change).collect::<SmallVec<_, _>>(),
     )
 }
 

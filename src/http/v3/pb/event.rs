@@ -107,7 +107,7 @@ impl Serialize for Event {
 mod tests {
     use std::sync::Arc;
 
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::{
@@ -132,11 +132,15 @@ mod tests {
             after: after.cloned(),
         };
         for (changes, index, prev) in [
-            (smallvec![change(None, Some(&put))], 0, None),
-            (smallvec![change(Some(&old), Some(&new))], 0, Some(&old)),
-            (smallvec![change(Some(&old), None)], 0, Some(&old)),
-            (smallvec![change(Some(&old), Some(&new)), change(Some(&new), None)], 1, Some(&old)),
-            (smallvec![change(None, Some(&put)), change(Some(&put), None)], 1, None),
+            (SmallVec::from([change(None, Some(&put))]), 0, None),
+            (SmallVec::from([change(Some(&old), Some(&new))]), 0, Some(&old)),
+            (SmallVec::from([change(Some(&old), None)]), 0, Some(&old)),
+            (
+                SmallVec::from([change(Some(&old), Some(&new)), change(Some(&new), None)]),
+                1,
+                Some(&old),
+            ),
+            (SmallVec::from([change(None, Some(&put)), change(Some(&put), None)]), 1, None),
         ] {
             let shared = SharedRecord::new(Arc::new(RevisionRecord::new(
                 Revision(9),

@@ -21,7 +21,7 @@ pub struct Changes<'a> {
     /// Events from [`Event::put_field`]: each element holds one or several.
     ///
     /// [`Event::put_field`]: crate::http::v3::pb::Event::put_field
-    pub events: SmallVec<[&'a Bytes; 2]>,
+    pub events: SmallVec<&'a Bytes, 2>,
     /// The number of watches receiving these events. Above 1, encoding them together pays off.
     pub watch_count: usize,
 }
@@ -73,8 +73,6 @@ pub fn id_len(watch_id: i64) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
-
     use super::*;
     use crate::{
         http::v3::pb::Event,
@@ -106,7 +104,7 @@ mod tests {
             let changes = Changes {
                 header: &header_field(header),
                 watch_id,
-                events: smallvec![&fields],
+                events: SmallVec::from([&fields]),
                 watch_count: 1,
             };
             let message = WatchResponse { header, watch_id, events, ..WatchResponse::default() };

@@ -24,9 +24,9 @@ thread_local! {
 #[derive(Clone, Debug)]
 pub struct ResponseRun {
     header: Bytes,
-    events: SmallVec<[Bytes; 2]>,
+    events: SmallVec<Bytes, 2>,
     /// The watch IDs, in response order.
-    ids: SmallVec<[i64; 4]>,
+    ids: SmallVec<i64, 4>,
     put_head: FrameHead,
 }
 
@@ -40,7 +40,7 @@ impl ResponseRun {
     /// Starts a run with one response. `put_head` writes the frame header before each response.
     pub fn new(changes: &Changes<'_>, put_head: FrameHead) -> ResponseRun {
         let events = changes.events.iter().copied().cloned().collect();
-        let ids = SmallVec::from_slice(&[changes.watch_id]);
+        let ids = SmallVec::from([changes.watch_id]);
         ResponseRun { header: changes.header.clone(), events, ids, put_head }
     }
 
@@ -65,7 +65,7 @@ impl ResponseRun {
 
     /// Adds a response for each of these watches.
     pub fn push_watches(&mut self, watch_ids: &[i64]) {
-        self.ids.extend_from_slice(watch_ids);
+        self.ids.extend_from_slice_copy(watch_ids);
     }
 
     /// Encodes the responses (`len` bytes in total), or returns the bytes of an identical run
@@ -98,8 +98,6 @@ impl ResponseRun {
 
 #[cfg(test)]
 mod tests {
-    use smallvec::smallvec;
-
     use super::*;
 
     /// Encodes one response with `events` for each of the watches `ids`.
@@ -107,7 +105,7 @@ mod tests {
         let changes = |watch_id| Changes {
             header,
             watch_id,
-            events: smallvec![events],
+            events: SmallVec::from([events]),
             watch_count: ids.len(),
         };
         let put_len: FrameHead = |out, len| out.extend_from_slice(&[len as u8]);

@@ -136,7 +136,7 @@ impl EventFilter {
         self,
         keys: &KeyRange,
         shared: &'a SharedRecord,
-    ) -> SmallVec<[&'a Bytes; 2]> {
+    ) -> SmallVec<&'a Bytes, 2> {
         let fields = Event::fields_of(shared, self.prev_kv);
         self.change_indexes(keys, &shared.record).map(|at| &fields[at]).collect()
     }

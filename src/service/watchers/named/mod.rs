@@ -131,7 +131,7 @@ fn worst_of(processes: &[NamedRequest], wait: Duration) -> Option<(bool, NamedRe
     let killed_seconds = killed.map(NamedRequest::absent_seconds).reduce(f64::min);
     let (left, remaining): (Vec<_>, Vec<_>) = processes.iter().partition(|it| has_left(it));
     let in_queue = remaining.iter().map(|request| &request.watcher).max_by_key(|it| it.lock);
-    let (lock, queue) = in_queue.map(|it| (it.lock, it.queue.clone())).unwrap_or_default();
+    let (lock, queue) = in_queue.map_or_default(|it| (it.lock, it.queue.clone()));
     let last_to_leave =
         left.into_iter().min_by(|a, b| a.absent_seconds().total_cmp(&b.absent_seconds()));
     let has_ended = remaining.is_empty();

@@ -78,7 +78,7 @@ pub struct Interest {
     /// Whether the response ends with the first change.
     pub is_long_poll: bool,
     /// The keys.
-    pub ranges: SmallVec<[KeyRange; 1]>,
+    pub ranges: SmallVec<KeyRange, 1>,
     /// The changes to them.
     pub selection: Selection,
 }

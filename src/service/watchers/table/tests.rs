@@ -1,12 +1,12 @@
 //! Tests of the table of watchers.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::*;
 use crate::service::load::{connection::TrackedConnection, trace::RequestTrace};
 
 fn poll(table: &Arc<WatcherTable>, key: &str, after: u64) -> WatcherGuard {
-    let ranges = smallvec![KeyRange::one(key.to_owned())];
+    let ranges = SmallVec::from([KeyRange::one(key.to_owned())]);
     let interest = Interest { api: "kv", is_long_poll: true, ranges, selection: Selection::ALL };
     let connection = TrackedConnection::open(&Arc::default(), None);
     let register = || table.register(interest, Some(Revision(after)), Revision(0));

@@ -60,7 +60,7 @@ pub(super) struct PartialRecord {
     pub(super) resume_at: usize,
     /// For a revision: the bytes before its changes, and the number of changes still to come.
     pub(super) start: Option<(Vec<u8>, u32)>,
-    pub(super) changes: SmallVec<[Change; 1]>,
+    pub(super) changes: SmallVec<Change, 1>,
 }
 
 impl Loader {
@@ -79,7 +79,7 @@ impl Loader {
     pub(super) fn push_with(
         &mut self,
         bytes: &[u8],
-        changes: SmallVec<[Change; 1]>,
+        changes: SmallVec<Change, 1>,
     ) -> Result<(), CodecError> {
         // The first byte is the header of a short MessagePack array, the second is the kind.
         let &[_, kind, ..] = bytes else { return Err(self.misplaced("is empty")) };
@@ -253,7 +253,7 @@ impl Loader {
         &self,
         bytes: &[u8],
         expected: Revision,
-        mut changes: SmallVec<[Change; 1]>,
+        mut changes: SmallVec<Change, 1>,
     ) -> Result<Arc<RevisionRecord>, CodecError> {
         let wire: RevisionWire<'_> = match fast_path::revision(bytes) {
             Some(wire) => wire,

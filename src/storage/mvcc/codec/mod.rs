@@ -325,7 +325,7 @@ pub fn digest_with(state: &State, on_record: &mut dyn FnMut(usize)) -> u32 {
     let Ok(()) = encode_with(state, None, |record, _| {
         on_record(record.len());
         crc = crc32c::crc32c_append(crc, record);
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     });
     crc
 }

@@ -141,7 +141,7 @@ mod tests {
         let revision = store.put("b", &"v".repeat(200));
         let Ok(()) = codec::encode(&store.state, |record| {
             records.push(record.to_vec());
-            Ok::<(), std::convert::Infallible>(())
+            Ok::<(), !>(())
         });
         let last_change = Some(UnixNanos(4_000_000_000));
         let expected = ScannedState { applied_index: Index(4), revision, last_change };

@@ -60,7 +60,7 @@ fn a_version_with_an_impossible_revision_is_rejected() {
     let mut records = Vec::new();
     let keep = |record: &[u8]| {
         records.push(record.to_vec());
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     };
     let Ok(()) = encode(&State { revision: Revision(5), ..State::new(Vec::new()) }, keep);
     let key = |modified| KeyWire {
@@ -94,7 +94,7 @@ fn the_record_of_the_compacted_revision_is_kept() {
     let mut records = Vec::new();
     let Ok(()) = encode(&store.state, |record| {
         records.push(record.to_vec());
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     });
     let load = |records: &[Vec<u8>]| {
         let mut loader = Loader::default();
@@ -144,7 +144,7 @@ fn a_large_revision_has_the_same_bytes_in_parts_of_any_size() {
     let (mut records, mut longest_part) = (Vec::new(), 0);
     let Ok(()) = encode(&state, |record| {
         records.push(record.to_vec());
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     });
     digest_with(&state, &mut |len| longest_part = longest_part.max(len));
     assert!(records.contains(&whole) && longest_part < whole.len() / 2);

@@ -23,7 +23,7 @@ fn yaml(path: &str) -> Value {
 }
 
 fn list(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
+    value.as_array().map_or_default(Vec::as_slice)
 }
 
 fn text(value: &Value) -> &str {

@@ -1,7 +1,5 @@
 //! Record formats 3 and 4, which have the versions of tracked keys.
 
-use std::convert::Infallible;
-
 use callboard::{
     storage::{
         mvcc::{State, codec, kept::ChangeId},
@@ -78,7 +76,7 @@ fn corrupt_records_cause_no_panic() {
     let mut records = Vec::new();
     let Ok(()) = codec::encode(&tracked_state(), |record| {
         records.push(record.to_vec());
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
     let load = |at: usize, replacement: &[u8]| {
         let mut loader = codec::Loader::default();

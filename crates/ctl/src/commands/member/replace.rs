@@ -306,7 +306,7 @@ impl Replacement<'_> {
         let mut client_urls = split(&args.client_urls);
         if client_urls.is_empty() {
             let known = old.filter(|old| old.peer_ur_ls == peer_urls);
-            client_urls = known.map(|old| old.client_ur_ls.clone()).unwrap_or_default();
+            client_urls = known.map_or_default(|old| old.client_ur_ls.clone());
         }
         if client_urls.is_empty() {
             let other = members.iter().find(|member| !member.client_ur_ls.is_empty());

@@ -95,7 +95,7 @@ pub fn is_from_setup(context: &Context, members: &[Member]) -> bool {
 /// Returns the command's `--context` flag, without which `setup` could select another cluster.
 pub fn context_flag(context: &Context) -> String {
     let name = context.global.context.as_ref().filter(|_| context.global.given.is_flag("context"));
-    name.map(|name| format!(" --context {}", shell_quoted(name))).unwrap_or_default()
+    name.map_or_default(|name| format!(" --context {}", shell_quoted(name)))
 }
 
 /// Returns the saved contexts and the name of the command's context, unless flags or variables have

@@ -1,6 +1,6 @@
 //! Repeats the health check of `callboard register`, and applies its thresholds.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use callboard_client::context::Context;
 use tokio::{sync::watch, time::sleep};
@@ -25,7 +25,7 @@ pub struct HealthCheck {
 
 impl HealthCheck {
     /// Runs the check repeatedly, and publishes whether the instance is healthy.
-    pub async fn repeat(&self, context: &Context, health: &watch::Sender<bool>) -> Infallible {
+    pub async fn repeat(&self, context: &Context, health: &watch::Sender<bool>) -> ! {
         let mut last_failure = None;
         let mut interval = self.interval.min(STARTUP_INTERVAL);
         // The number of consecutive results that contradict the published health.

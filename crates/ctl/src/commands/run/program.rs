@@ -2,8 +2,7 @@
 //! health.
 
 use std::{
-    convert::Infallible, ffi::OsString, future::pending, io, pin::pin, process::ExitStatus, rc::Rc,
-    time::Duration,
+    ffi::OsString, future::pending, io, pin::pin, process::ExitStatus, rc::Rc, time::Duration,
 };
 
 use callboard_client::{
@@ -140,7 +139,7 @@ impl ProgramTarget<'_> {
         let cause = to_result(status).err().map_or("exit status 0".to_owned(), |it| it.to_string());
         // The minimum uptime must not pass while the rest of the output arrives.
         link.report(Condition::Exiting);
-        let line = run.last_error_line().await.map(|line| format!(": {line}")).unwrap_or_default();
+        let line = run.last_error_line().await.map_or_default(|line| format!(": {line}"));
         let reason = format!("{name} ended after {seconds:.1}s: {cause}{line}");
         link.report(match (run.program.is_signaled(), status.success()) {
             (true, true) => Condition::Stopping,
@@ -151,8 +150,8 @@ impl ProgramTarget<'_> {
     }
 
     /// Repeats the health check, and reports each result.
-    async fn check_health(&self, link: &ProgramLink) -> Infallible {
-        let Some(check) = &self.check else { return pending().await };
+    async fn check_health(&self, link: &ProgramLink) -> ! {
+        let Some(check) = &self.check else { pending().await };
         let (mut interval, mut last_failure) = (STARTUP_CHECK_INTERVAL, None);
         loop {
             let result = check.check_within(CHECK_TIMEOUT).await;

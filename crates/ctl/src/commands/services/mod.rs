@@ -2,7 +2,7 @@
 
 mod drain;
 
-use std::{collections::BTreeMap, convert::Infallible};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use callboard_client::{
@@ -58,7 +58,7 @@ pub struct ServicesArgs {
 
 /// Parses `--services-prefix`. An empty variable counts as unset.
 #[expect(clippy::unnecessary_wraps, reason = "clap requires this signature")]
-pub(super) fn parse_prefix(text: &str) -> Result<String, Infallible> {
+pub(super) fn parse_prefix(text: &str) -> Result<String, !> {
     Ok(services::normalize_prefix(if text.is_empty() { DEFAULT_PREFIX } else { text }))
 }
 

@@ -266,7 +266,7 @@ fn print_end(
     denial: Option<String>,
     next_revision: i64,
 ) -> Result<WatchEnd, CommandError> {
-    let denial = denial.map(|it| format!("\n{it}")).unwrap_or_default();
+    let denial = denial.map_or_default(|it| format!("\n{it}"));
     let (cause, response) = match ended {
         Ok(response) if response.compact_revision != 0 => {
             let cause = error_messages::COMPACTED;

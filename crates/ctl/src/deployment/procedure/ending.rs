@@ -113,7 +113,7 @@ impl Procedure {
             TrialState::Restored => format!("reverted by a restore of the cluster: {fact}"),
             TrialState::Replaced => {
                 let user = Some(one_line(&response.successor)).filter(|user| !user.is_empty());
-                let user = user.map(|user| format!(" by {user}")).unwrap_or_default();
+                let user = user.map_or_default(|user| format!(" by {user}"));
                 format!("replaced by the later deployment of revision {ended}{user}")
             }
             TrialState::Overwritten => {

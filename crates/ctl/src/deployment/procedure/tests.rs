@@ -137,7 +137,7 @@ fn until_wait() -> Vec<Row> {
 fn describe(step: Step) -> String {
     match step {
         Step::Report(ReportQuery { revision, changed_after, .. }) => {
-            let after = changed_after.map(|after| format!(" after {after}")).unwrap_or_default();
+            let after = changed_after.map_or_default(|after| format!(" after {after}"));
             format!("report on {revision}{after}")
         }
         Step::Plan { rewrites } => (if rewrites { "plan|rewrites" } else { "plan" }).to_owned(),

@@ -82,7 +82,7 @@ pub fn still_pending(named: &NamedWatchers) -> Option<String> {
 
 /// Returns `7 of 20 applied`, and who has the lock.
 pub fn progress(named: &NamedWatchers, expected: usize) -> String {
-    let lock = lock_summary(named).map(|text| format!("; {text}")).unwrap_or_default();
+    let lock = lock_summary(named).map_or_default(|text| format!("; {text}"));
     format!("{} of {expected} applied{lock}", named.applied)
 }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use jsonc_parser::{
     CollectOptions, ParseOptions, Scanner, ScannerOptions,
     ast::{StringLit, Value},
+    common::Ranged as _,
     parse_to_ast,
     tokens::Token,
 };
@@ -91,7 +92,7 @@ fn convert(value: Value<'_>, text: &str, problems: &mut Problems<'_>) -> Node {
                     check_string(name, text, problems);
                 }
                 Entry {
-                    offset: property.range.start,
+                    offset: property.start(),
                     name: property.name.into_string().into(),
                     node: Rc::new(convert(property.value, text, problems)),
                 }

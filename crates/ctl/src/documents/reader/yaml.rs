@@ -96,12 +96,12 @@ impl<'a> Reader<'a, '_, '_> {
         loop {
             let (event, span) = self.next()?;
             match event {
-                Event::StreamEnd => return Some(roots),
-                Event::DocumentStart(..) => start = offset(&span),
-                Event::Scalar(..)
-                | Event::MappingStart(..)
-                | Event::SequenceStart(..)
-                | Event::Alias(_) => {
+                Event::StreamEnd { .. } => return Some(roots),
+                Event::DocumentStart { .. } => start = offset(&span),
+                Event::Scalar { .. }
+                | Event::MappingStart { .. }
+                | Event::SequenceStart { .. }
+                | Event::Alias { .. } => {
                     let number = roots.len() + 1;
                     self.problems.is_muted = !selected.is_empty() && !selected.contains(&number);
                     let (root, _) = self.node(event, &span, Place::default())?;
@@ -131,18 +131,20 @@ impl<'a> Reader<'a, '_, '_> {
             name_line: None,
         };
         let (anchor, (node, depth)) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                if style == ScalarStyle::Plain {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
+                if matches!(style, ScalarStyle::Plain { .. }) {
                     self.check_plain(&text, "value", span, place);
                 }
                 (anchor, (self.scalar(text, style, tag.as_deref(), span), 0))
             }
-            Event::MappingStart(style, anchor, _) => (anchor, self.map(inside(style))?),
-            Event::SequenceStart(style, anchor, tag) => {
+            Event::MappingStart { style, anchor_id: anchor, .. } => {
+                (anchor, self.map(inside(style))?)
+            }
+            Event::SequenceStart { style, anchor_id: anchor, tag, .. } => {
                 self.type_name(tag.as_deref(), span);
                 (anchor, self.list(inside(style))?)
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let node = self.anchors.get(&anchor).cloned();
                 return node
                     .or_else(|| self.fail(span, "an alias refers to a node that contains it"));
@@ -163,7 +165,7 @@ impl<'a> Reader<'a, '_, '_> {
         let (mut items, mut depth) = (Vec::new(), 1);
         loop {
             let (event, span) = self.next()?;
-            if matches!(event, Event::SequenceEnd) {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 return Some((Node::List(items), depth));
             }
             let (item, below) = self.node(event, &span, place)?;
@@ -177,9 +179,9 @@ impl<'a> Reader<'a, '_, '_> {
         loop {
             let (event, span) = self.next()?;
             let (name, is_plain) = match event {
-                Event::MappingEnd => break,
-                Event::Scalar(text, style, anchor, tag) => {
-                    let is_plain = style == ScalarStyle::Plain;
+                Event::MappingEnd { .. } => break,
+                Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
+                    let is_plain = matches!(style, ScalarStyle::Plain { .. });
                     if is_plain {
                         self.check_name(&text, &span, place);
                     }
@@ -190,7 +192,7 @@ impl<'a> Reader<'a, '_, '_> {
                     }
                     (name, is_plain)
                 }
-                Event::Alias(anchor) => {
+                Event::Alias { anchor_id: anchor, .. } => {
                     let text = self.anchors.get(&anchor).and_then(|(node, _)| node.scalar());
                     let Some(text) = text else {
                         return self.fail(&span, "an alias used as a name must refer to a string");
@@ -265,7 +267,7 @@ impl<'a> Reader<'a, '_, '_> {
                 Node::Map(vec![Entry { name: BASE64_VALUE.into(), offset: offset(span), node }])
             }
             Some("str") => Node::Text(text.into()),
-            name if style != ScalarStyle::Plain
+            name if !matches!(style, ScalarStyle::Plain { .. })
                 && !matches!(name, Some("null" | "bool" | "int" | "float")) =>
             {
                 Node::Text(text.into())

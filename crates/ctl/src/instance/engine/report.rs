@@ -53,7 +53,7 @@ impl<C: Clone + PartialEq> Engine<C> {
         };
         if let Some(revision) = revision {
             report.revision = revision;
-            report.rejected = rejected.map(|reason| shortened_reason(reason)).unwrap_or_default();
+            report.rejected = rejected.map_or_default(|reason| shortened_reason(reason));
             report.unhealthy = matches!(stage, Stage::Unhealthy(_));
         }
         // While it waits for its turn, the verdict on the earlier keys follows their health.
@@ -73,7 +73,7 @@ impl<C: Clone + PartialEq> Engine<C> {
             report.revision = 0;
         }
         let pending = pending.filter(|reason| !reason.is_empty());
-        report.pending = pending.as_deref().map(shortened_reason).unwrap_or_default();
+        report.pending = pending.as_deref().map_or_default(shortened_reason);
         report.busy = revision.is_none() || self.reading.is_behind();
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::{
     super::{
@@ -98,7 +98,7 @@ impl WatchStream {
         drop(state); // a slow client must not keep old versions alive
         self.catching_up.push_back(tag);
         let header = header_field(self.header(revision));
-        self.send_events(tag, &header, smallvec![&events], 1, up_to).await?;
+        self.send_events(tag, &header, SmallVec::from([&events]), 1, up_to).await?;
         if is_initial_done && let Some(watch) = self.watches.get(&tag) {
             let done = responses::initial_done(self.header(revision), watch_id);
             self.sender.send_with(&done, watch.listing.receipt(revision)).await?;

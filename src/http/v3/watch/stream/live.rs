@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{
     super::{
@@ -111,8 +111,12 @@ impl WatchStream {
         let Some(mut group) = group else { return Ok(false) };
         let revision = shared.record.revision;
         let event = &Event::fields_of(shared, group.filter.prev_kv)[0];
-        let mut changes =
-            Changes { header, watch_id: 0, events: smallvec![event], watch_count: tags.len() };
+        let mut changes = Changes {
+            header,
+            watch_id: 0,
+            events: SmallVec::from([event]),
+            watch_count: tags.len(),
+        };
         let mut sent = 0;
         while sent < group.ids.len() {
             self.sender.wait_for_room().await;
@@ -167,7 +171,7 @@ impl WatchStream {
         &mut self,
         tag: u64,
         header: &'a Bytes,
-        events: SmallVec<[&'a Bytes; 2]>,
+        events: SmallVec<&'a Bytes, 2>,
         watch_count: usize,
         up_to: Option<Revision>,
     ) -> Result<(), RpcError> {

@@ -10,14 +10,13 @@ mod live;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    convert::Infallible,
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll},
 };
 
 use callboard_common::error_messages;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use self::live::WatchGroup;
@@ -169,7 +168,7 @@ impl WatchStream {
         error
     }
 
-    async fn serve(&mut self, external: &mut ExternalEvents) -> Result<Infallible, RpcError> {
+    async fn serve(&mut self, external: &mut ExternalEvents) -> Result<!, RpcError> {
         loop {
             self.reauthorize_all().await?;
             self.sender.wait_for_room().await;
@@ -315,7 +314,7 @@ impl WatchStream {
         let interest = Interest {
             api: self.caller.api,
             is_long_poll: false,
-            ranges: smallvec![keys.clone()],
+            ranges: SmallVec::from([keys.clone()]),
             selection: Selection::Events { puts: !filter.no_put, deletions: !filter.no_delete },
         };
         let after = Revision(if initial.is_some() { 0 } else { next.0 - 1 });

@@ -67,7 +67,7 @@ fn regex_replace(
     let mandatory_count = mandatory_count.map_or(Ok(0), usize::try_from)?;
     let text = text_of(state, value)?;
     let search = search(&text, pattern, ignorecase, multiline)?;
-    let replacement = replacement.as_ref().map(Value::to_string).unwrap_or_default();
+    let replacement = replacement.as_ref().map_or_default(Value::to_string);
     let parts = search.parse_replacement(&replacement)?;
 
     let mut result = String::new();

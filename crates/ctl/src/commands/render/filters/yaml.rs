@@ -69,7 +69,7 @@ fn documents(filter: &str, text: &str) -> Result<Vec<Value>, Error> {
     // The crate leaves out documents that are null, so these are found by parsing each separately.
     let events = Parser::new_from_str(&text).map_while(Result::ok);
     let mut starts: Vec<usize> = events
-        .filter(|(event, _)| matches!(event, Event::DocumentStart(..)))
+        .filter(|(event, _)| matches!(event, Event::DocumentStart { .. }))
         .filter_map(|(_, span)| span.start.byte_offset())
         .collect();
     let parse = |text: &str| {
@@ -96,7 +96,8 @@ fn quote_strings(text: &str) -> String {
     let mut quoted = String::new();
     let mut copied = 0;
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
-        if let Event::Scalar(scalar, ScalarStyle::Plain, _, None) = event
+        if let Event::Scalar { value: scalar, style: ScalarStyle::Plain { .. }, tag: None, .. } =
+            event
             && STRINGS.is_match(&*scalar).unwrap_or(false)
             && let Some(start) = span.start.byte_offset()
         {
