@@ -4,7 +4,9 @@
 //! - Targets with unescaped bytes: `curl http://…/v2/keys/ä`.
 //! - Upgrade offers for unsupported protocols (`Upgrade: h2c`, or a proxy's `Connection: upgrade`).
 //!   These are removed, because the parser would close the connection.
-//! - Folded header lines, a repeated `Content-Length`, and HTTP/1.0 POST requests without a body.
+//! - Folded header lines, and HTTP/1.0 POST requests without a body.
+//! - A repeated `Content-Length` or `Content-Type`. As in Go, the first one counts.
+//! - An empty `Host`, which Go sends if the URL's host is the path of a Unix socket.
 //! - `CONNECT`, for which the parser expects an unbounded body.
 //!
 //! The parser encodes a response according to the request it read most recently. A request is
@@ -334,6 +336,11 @@ mod tests {
                 "PUT / HTTP/1.1\r\nContent-Length: 0\r\ncontent-length: 0\r\n\r\n",
                 Some("PUT / HTTP/1.1\r\nContent-Length: 0\r\n\r\n"),
             ),
+            (
+                "PUT / HTTP/1.1\r\nContent-Type: a/b\r\ncontent-type: c/d\r\n\r\n",
+                Some("PUT / HTTP/1.1\r\nContent-Type: a/b\r\n\r\n"),
+            ),
+            ("GET / HTTP/1.1\r\nhost: \r\n\r\n", Some("GET / HTTP/1.1\r\nHost: :\r\n\r\n")),
             ("POST / HTTP/1.0\r\n\r\n", Some("POST / HTTP/1.0\r\nContent-Length: 0\r\n\r\n")),
             ("CONNECT a:1 HTTP/1.1\r\n\r\n", Some("connect a:1 HTTP/1.1\r\n\r\n")),
             ("GET / HTTP/1.1\r\nExpect: 100-continue\r\n\r\n", Some("GET / HTTP/1.1\r\n\r\n")),

@@ -1,6 +1,8 @@
 //! Parses as much of an HTTP/1 request head as framing requires, and rewrites it for the actix-http
 //! parser.
 
+use std::mem;
+
 use crate::http::{
     find_byte::{has_byte, split_at_byte},
     gateway,
@@ -78,7 +80,7 @@ impl Head {
         let mut needs_rewrite = has_byte(target, needs_escape) || method == b"CONNECT";
         let mut length = Length::Absent;
         let (mut is_folded, mut is_expecting, mut offers_websocket) = (false, false, false);
-        let (mut closes, mut keeps_alive) = (false, false);
+        let (mut closes, mut keeps_alive, mut has_type) = (false, false, false);
         loop {
             let line = next_line()?;
             let Some(&first) = line.first() else { break };
@@ -118,6 +120,12 @@ impl Head {
                     offers_websocket |= value.trim_ascii().eq_ignore_ascii_case(b"websocket");
                 }
                 6 if name.eq_ignore_ascii_case(b"expect") => is_expecting = true,
+                12 if name.eq_ignore_ascii_case(b"content-type") => {
+                    needs_rewrite |= mem::replace(&mut has_type, true);
+                }
+                4 if name.eq_ignore_ascii_case(b"host") => {
+                    needs_rewrite |= value.trim_ascii().is_empty();
+                }
                 _ => {}
             }
         }
@@ -143,12 +151,13 @@ impl Head {
         out.push(b' ');
         out.extend_from_slice(part());
         out.extend_from_slice(b"\r\n");
-        let mut has_length = false;
+        let (mut has_length, mut has_type) = (false, false);
         for line in lines.take_while(|line| !line.is_empty()) {
             let name = line.split(|&b| b == b':').next().unwrap_or_default();
             let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
             let is_upgrade_offer = !self.is_websocket && (is("upgrade") || is("http2-settings"));
-            let is_repeated = is("content-length") && std::mem::replace(&mut has_length, true);
+            let is_repeated = (is("content-length") && mem::replace(&mut has_length, true))
+                || (is("content-type") && mem::replace(&mut has_type, true));
             if is_upgrade_offer || is_repeated || (drops_expect && is("expect")) {
                 continue;
             }
@@ -162,6 +171,9 @@ impl Head {
                 }
                 out.extend_from_slice(b"Connection: ");
                 out.extend_from_slice(&left.join(&b", "[..]));
+            } else if is("host") && line[name.len() + 1..].trim_ascii().is_empty() {
+                // With an empty port, the host stays empty, and `host-whitelist` still rejects it.
+                out.extend_from_slice(b"Host: :");
             } else {
                 out.extend_from_slice(line);
             }

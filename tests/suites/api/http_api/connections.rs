@@ -195,6 +195,11 @@ async fn unusual_requests_get_a_response() {
         ("GET /version HTTP/1.1\nHost: x\n\n", 200),
         ("\r\n\r\nGET /version HTTP/1.1\r\nHost: localhost\r\n\r\n", 200),
         ("GET /version HTTP/1.1\r\nHost: localhost\r\nX-A: b\r\n  folded\r\n\r\n", 200),
+        ("GET /v2/keys HTTP/1.1\r\nHost: \r\n\r\n", 200),
+        (
+            "GET /version HTTP/1.1\r\nHost: localhost\r\nContent-Type: a/b\r\nContent-Type: a/b\r\n\r\n",
+            200,
+        ),
         ("GET /version HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\n\r\n", 200),
     ] {
         let mut client = Client::connect(member.clients).await;
