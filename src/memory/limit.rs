@@ -37,12 +37,5 @@ pub(super) fn limits() -> Option<MemoryLimits> {
 /// Unless `is_urgent`, it keeps those that were freed within the last second. Pages that another
 /// thread still owns are not returned.
 pub fn return_freed_memory(is_urgent: bool) {
-    use mimalloc as _; // links the function into programs with another allocator, such as tests
-
-    // SAFETY: The signature is that of mimalloc.h. Any thread may call the function at any time.
-    #[expect(unsafe_code, reason = "the mimalloc crate has no safe wrapper")]
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
-    mi_collect(is_urgent);
+    mimalloc::collect(is_urgent);
 }

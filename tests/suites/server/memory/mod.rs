@@ -213,9 +213,11 @@ fn a_client_gets_no_huge_pages_but_its_program_does() {
          sleep 0.01; done; {script}"
     );
     let output = lock.args(["lock", "a", "--", "sh", "-c", &script]).output().unwrap();
-    let own = fs::read_to_string("/proc/self/status").unwrap();
-    let own = own.lines().find(|line| line.starts_with("THP_enabled")).unwrap();
-    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("THP_enabled:\t0\n{own}\n"));
+    // This process has the same allocator, which could change the setting too.
+    let parent = std::os::unix::process::parent_id();
+    let status = fs::read_to_string(format!("/proc/{parent}/status")).unwrap();
+    let original = status.lines().find(|line| line.starts_with("THP_enabled")).unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("THP_enabled:\t0\n{original}\n"));
 }
 
 #[test]
