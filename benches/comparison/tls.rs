@@ -36,7 +36,10 @@ impl Certificates {
     pub fn new(parent: &Path) -> Certificates {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"));
+        let ca = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        );
         let files = tempfile::tempdir_in(parent).expect("a temporary directory");
         let all = Certificates { ca: ca.expect("a CA"), files };
         let (certificate, key) = all.issue("member");
@@ -55,7 +58,7 @@ impl Certificates {
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         (params.signed_by(&key, &self.ca).expect("a certificate"), key)
     }
 

@@ -101,7 +101,7 @@ impl TestCa {
         if spec.is_ca {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let pem = if spec.is_version_1 {
             // Version 1 omits the version field and the extensions.
@@ -164,7 +164,7 @@ fn ca_params(name: &str, is_ca: IsCa, until: i32) -> (CertificateParams, KeyPair
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     }
     params.is_ca = is_ca;
-    (params, KeyPair::generate().unwrap())
+    (params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
 }
 
 /// Splits a DER sequence into its elements, each with tag and length.

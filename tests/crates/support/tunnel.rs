@@ -18,7 +18,7 @@ pub fn make_certificates(dir: &Path, names: &[&str]) {
     params.distinguished_name.push(DnType::CommonName, "root"); // the CA's name is not a user name
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     fs::write(dir.join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
     let issuer = Issuer::new(params, key);
     for name in names {
@@ -28,7 +28,7 @@ pub fn make_certificates(dir: &Path, names: &[&str]) {
         if *name != "nameless" {
             params.distinguished_name.push(DnType::CommonName, *name);
         }
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = params.signed_by(&key, &issuer).unwrap().pem();
         fs::write(dir.join(format!("{name}.crt")), pem).unwrap();
         fs::write(dir.join(format!("{name}.key")), key.serialize_pem()).unwrap();

@@ -55,7 +55,7 @@ pub fn self_signed(
     }
     let setting_error = |error| TlsError::Setting { setting, error: SettingError::Generate(error) };
     let dir_error = |error| TlsError::File { setting, path: dir.to_owned(), error };
-    let key = KeyPair::generate().map_err(setting_error)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(setting_error)?;
     let params = params(hosts, years, now).map_err(setting_error)?;
     let certificate = params.self_signed(&key).map_err(setting_error)?;
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(dir_error)?;

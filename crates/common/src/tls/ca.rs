@@ -81,7 +81,7 @@ pub fn create(validity: Validity) -> Result<CertificateAndKey, CaError> {
     let mut params = params("callboard CA", validity);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
     Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
@@ -152,7 +152,7 @@ fn sign(
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.signed_by(&key, &issuer)?;
     Ok(CertificateAndKey { certificate: certificate.pem(), key: key.serialize_pem() })
 }
@@ -245,6 +245,17 @@ mod tests {
         let usage = parsed.extended_key_usage().unwrap().unwrap().value;
         assert!(usage.client_auth && !usage.server_auth);
         assert!(!parsed.is_ca());
+    }
+
+    /// Handshakes with P-384, the library's default, take several times as long.
+    #[test]
+    fn keys_use_p256() {
+        let ca = create(days(100)).unwrap();
+        let member = issue_member(&ca, "n1", &["a.example".to_owned()], days(10)).unwrap();
+        for pair in [ca, member] {
+            let key = KeyPair::from_pem(&pair.key).unwrap();
+            assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
     }
 
     #[test]

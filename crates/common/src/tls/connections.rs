@@ -401,7 +401,8 @@ mod tests {
 
     #[test]
     fn only_the_removal_of_its_ca_closes_a_connection() {
-        let [key, other_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let [key, other_key] =
+            [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let params = |year| {
             let mut params = CertificateParams::default();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_certificate_expires_with_its_ca() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let params = |name: &str, year| {
             let mut params = CertificateParams::default();
             params.distinguished_name.push(DnType::CommonName, name);

@@ -225,7 +225,8 @@ mod tests {
             ("::1", "0::1", None, true),
             ("*.0.0.1", "127.0.0.1", None, false),
         ] {
-            let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+            let [ca_key, key] =
+                [(); 2].map(|()| KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
             let mut ca = CertificateParams::default();
             ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             ca.name_constraints = excluded.map(|domain| NameConstraints {

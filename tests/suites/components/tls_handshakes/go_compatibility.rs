@@ -345,7 +345,7 @@ async fn an_ip_address_matches_only_an_ip_address_name() {
         let mut params = CertificateParams::default();
         params.custom_extensions.push(policies);
         params.subject_alt_names.push(name);
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = write(dir.path(), "cert-file", &params.self_signed(&key).unwrap().pem());
         let key = write(dir.path(), "key-file", &key.serialize_pem());
         let client = TlsConfig { ca_file: certificate.clone(), ..TlsConfig::default() };

@@ -184,7 +184,7 @@ async fn a_certificate_from_a_revoked_intermediate_ca_is_rejected() {
     let read = |file: Option<FileSetting>| fs::read_to_string(file.unwrap().path).unwrap();
     let (intermediate, its_key) = (read(cert_file), KeyPair::from_pem(&read(key_file)).unwrap());
     let issuer = Issuer::from_ca_cert_pem(&intermediate, its_key).unwrap();
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     let chain = params.signed_by(&key, &issuer).unwrap().pem() + &intermediate;
     let client = TlsConfig {
