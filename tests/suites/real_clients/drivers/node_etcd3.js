@@ -6,7 +6,8 @@ const { ca, certificate, endpoints, key, logError, repeat, ttl } = require("./co
 
 const password = process.env.PASSWORD;
 const client = new Etcd3({
-  hosts: endpoints,
+  // Node.js rejects an IP address as the TLS server name, which grpc-js would send.
+  hosts: endpoints.map((endpoint) => endpoint.replace("127.0.0.1", "localhost")),
   credentials: { rootCertificate: ca, certChain: certificate, privateKey: certificate },
   auth: password ? { username: "app", password } : undefined,
   // With the default circuit breaker and no deadline, calls can hang after a restart, also on etcd.
