@@ -66,7 +66,7 @@ test_times() {
     sed -E 's/\x1b\[[0-9;]*m//g' "$1" | sed -nE '
         s/^ +(PASS|FAIL|LEAK|TIMEOUT|SIG[A-Z]+) \[ *([0-9.]+)s\] (\([^)]*\) )?/\2 /p
         s/^(ok|FAILED) (.*\.md) \(([0-9.]+) s\)$/\3 \2/p
-        /^ +Running .*deps\// { s/.*deps\/(.*)-.*/\1/; h; }
+        /^ +Running .*\/out\// { s/.*\/out\/(.*)-.*/\1/; h; }
         /^test result: / { G; s/.* in ([0-9.]+)s\n/\1 /p; }'
 }
 
