@@ -10,10 +10,7 @@ use callboard::cli::{self, StdStreams};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Both must precede the first allocation. The option makes the allocator return single pages. Its
-    // feature `no_thp` would disable huge pages before `main`, and so for the users' programs too.
-    cli::disable_huge_pages();
-    mimalloc::option_set_enabled(mimalloc::sys::mi_option_allow_thp, false);
+    cli::disable_huge_pages(); // before the first allocation
     let (mut out, mut err) = (io::stdout(), io::stderr());
     let streams = StdStreams { out: &mut out, err: &mut err };
     let status = cli::run(std::env::args_os(), std::env::vars_os(), streams);
