@@ -101,7 +101,7 @@ impl Session {
         let mut block = Vec::with_capacity(32);
         block.extend([if has_body { METHOD_POST } else { METHOD_GET }, SCHEME_HTTP]);
         self.encoder.encode(":path", path, &mut block);
-        self.encoder.encode(":authority", "bench", &mut block);
+        self.encoder.encode(":authority", "localhost", &mut block);
         for (name, value) in headers {
             self.encoder.encode(name, value, &mut block);
         }

@@ -1,5 +1,5 @@
-//! How quickly a rolling lock passes through a fleet of `run --restart` commands, and how many of
-//! them each change of holder wakes.
+//! How quickly a rolling lock passes through a fleet of `run --restart` commands, and how many watch
+//! events each change of holder causes.
 
 use std::{
     io::{self, BufRead as _, BufReader},
@@ -126,7 +126,7 @@ pub fn run(bench: &mut Bench) {
             ("change of holder, median (ms)", median(&millis)),
             ("change of holder, p99 (ms)", f64::from(percentile(&micros, 990)) / 1e3),
             ("change of holder, maximum (ms)", f64::from(percentile(&micros, 1000)) / 1e3),
-            ("instances woken per change of holder", events),
+            ("watch events per change of holder", events),
         ] {
             let name = format!("Rolling lock of {count} instances: {measure}");
             bench.results.add_figure(&name, &program, value);
