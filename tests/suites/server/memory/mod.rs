@@ -202,6 +202,14 @@ fn a_serving_member_gets_no_huge_pages() {
 }
 
 #[test]
+fn the_allocator_asks_for_no_huge_pages() {
+    let server = start_with(&[]);
+    let mappings = fs::read_to_string(format!("/proc/{}/smaps", server.pid())).unwrap();
+    let mut flags = mappings.lines().filter(|line| line.starts_with("VmFlags:"));
+    assert_eq!(flags.find(|line| line.contains(" hg")), None);
+}
+
+#[test]
 fn a_client_gets_no_huge_pages_but_its_program_does() {
     let server = start_with(&[]);
     let script = "grep -h THP_enabled /proc/$PPID/status /proc/self/status";
