@@ -14,8 +14,9 @@ use serde::Serialize;
 /// Manage named connection profiles
 ///
 /// A context stores a cluster's endpoints, certificates and user. Flags and environment variables
-/// take precedence over it. To use a different context for one command, pass --context NAME or set
-/// `CALLBOARD_CONTEXT`. To use none, pass --context "".
+/// take precedence over it. To use a different context for one command, pass --context NAME, which
+/// overrides the variables for the endpoints and the CA, or set `CALLBOARD_CONTEXT`. To use none,
+/// pass --context "".
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard context save prod --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root

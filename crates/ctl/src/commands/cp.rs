@@ -12,7 +12,7 @@ Examples:
   callboard cp /app/db/host /backup/    into a folder: /backup/host
   callboard cp /app/ /backup/           all keys: /app/name becomes /backup/name
 
-More than 128 keys or 1.5 MiB are copied in several transactions.")]
+Keys that exceed the server's limits for one transaction are copied in several.")]
 pub struct CpArgs {
     #[command(flatten)]
     transfer: TransferArgs,

@@ -40,8 +40,8 @@ use crate::{
 /// Export a folder to a file or directory
 ///
 /// Names are relative to FOLDER. In YAML, JSON and TOML, each subfolder is a map. `callboard import`
-/// and `callboard apply` read the result. The keys of locks and elections are omitted. Other keys
-/// that expire are exported without their lease or TTL.
+/// and `callboard apply` read the result. The keys of locks and elections are omitted. If other keys
+/// expire, the command needs --skip-expiring or --permanent.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard export /app/ app.yaml

@@ -32,8 +32,8 @@ Examples:
   callboard mv /app/name /shop/    into a folder: /shop/name
   callboard mv /app/ /shop/        all keys: /app/name becomes /shop/name
 
-More than 64 keys or 1.5 MiB are moved in several transactions. Each key is deleted in the same
-transaction that writes its latest value under the new name.")]
+Keys that exceed the server's limits for one transaction are moved in several. Each key is deleted
+in the same transaction that writes its latest value under the new name.")]
 pub struct MvArgs {
     #[command(flatten)]
     transfer: TransferArgs,
