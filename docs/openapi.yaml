@@ -579,7 +579,7 @@ paths:
       - name: check
         in: path
         required: true
-        schema: { type: string, enum: [data_corruption, serializable_read, linearizable_read, non_learner, not_draining, disk] }
+        schema: { type: string, enum: [data_corruption, serializable_read, linearizable_read, non_learner, not_draining, disk, replication] }
     get:
       operationId: getReadinessCheck
       summary: Runs a single readiness check.

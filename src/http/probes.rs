@@ -255,4 +255,14 @@ mod tests {
             (true, vec!["a".to_owned(), "non_learner".to_owned()]),
         );
     }
+
+    /// A client cannot list all checks, because some appear only when they fail.
+    #[test]
+    fn openapi_lists_every_check() {
+        for checks in [LIVEZ, READYZ] {
+            let names: Vec<&str> = checks.iter().map(|check| check.name()).collect();
+            let expected = format!("enum: [{}]", names.join(", "));
+            assert!(include_str!("../../docs/openapi.yaml").contains(&expected), "{expected}");
+        }
+    }
 }
