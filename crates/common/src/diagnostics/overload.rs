@@ -80,7 +80,7 @@ pub fn remedy(option: &str, disk: DiskLoad) -> String {
             "the store is the bottleneck, so raising {option} will not help; reduce slow requests"
         )
     } else if option == "mailbox-wal-writer" && disk.limits(option) {
-        format!("the disk is the bottleneck, so raising {option} only saves each write one sync")
+        format!("the disk is the bottleneck, so raising {option} saves a write at most one sync")
     } else if disk.limits(option) {
         format!("the disk is the bottleneck, so raising {option} will not help")
     } else {

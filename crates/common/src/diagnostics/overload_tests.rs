@@ -104,7 +104,7 @@ fn a_full_wal_mailbox_blames_the_disk() {
     assert_eq!(
         described(&cluster(&["callboard_mailbox_depth{mailbox=\"wal-writer\"} 64"])),
         ["warning: the wal-writer mailbox is nearly full on n2; the disk is the bottleneck, so \
-          raising mailbox-wal-writer only saves each write one sync; n2: iostat -x 1 3"]
+          raising mailbox-wal-writer saves a write at most one sync; n2: iostat -x 1 3"]
     );
 }
 
