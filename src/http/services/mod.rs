@@ -1,5 +1,5 @@
 //! `GET /services` and `GET /services/NAME`: the registered instances that the caller may read,
-//! optionally as a long poll. See docs/service-discovery.md for the reference.
+//! optionally as a long poll. See docs/service-reference.md for the reference.
 
 mod query;
 mod render;

@@ -30,7 +30,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The bound in docs/sizing.md for a member with continuous backup.
+    /// A member with continuous backup, whose store takes less than a fifth of its memory.
     pub fn with_backup() -> Limits {
         let store = 128 * MIB;
         let flags = format!("--quota-backend-bytes={store} --backup-to=$PWD/backup");

@@ -144,7 +144,7 @@ impl Site {
             locker.side = if network.one_in(200) { active } else { locker.side };
             let mut model = network.clusters[locker.side].borrow_mut();
             if locker.renewal_due <= now {
-                assert!(model.renew(locker.lease, now) > 0, "rule 4: {} has expired", locker.lease);
+                assert!(model.renew(locker.lease, now) > 0, "{} has expired", locker.lease);
                 locker.renewal_due = now + RENEWAL_INTERVAL;
             }
             let Some(own) = model.keys().get(&locker.key()) else { continue };
@@ -161,13 +161,13 @@ impl Site {
 
     fn check(&self) {
         let holders = self.lockers.iter().filter(|locker| locker.is_holder);
-        assert!(holders.count() <= 1, "rules 4 and 5: the lock has two holders");
+        assert!(holders.count() <= 1, "the lock has two holders");
         let active = self.world.model(self.world.active);
         for locker in &self.lockers {
-            assert!(active.content(&locker.key()).is_some(), "rule 4: {} has ended", locker.lease);
+            assert!(active.content(&locker.key()).is_some(), "{} has ended", locker.lease);
         }
         let is_open = self.world.model(1 - self.world.active).accepts_writes();
-        assert!(!(self.is_switched && is_open), "rule 1: a completed cutover was undone");
+        assert!(!(self.is_switched && is_open), "a completed cutover was undone");
     }
 
     /// Repeats `--switch` until it succeeds. Some attempts are killed.
@@ -192,7 +192,7 @@ impl Site {
             let queue: BTreeSet<_> = queue.map(|it| (it.create_revision, it.key.clone())).collect();
             queue.into_iter().map(|(_, key)| key).collect::<Vec<_>>()
         };
-        assert_eq!(order(0), order(1), "rule 5: the queue has another order");
+        assert_eq!(order(0), order(1), "the queue has another order");
     }
 
     /// Runs a command that copies from the inactive cluster.
@@ -203,7 +203,7 @@ impl Site {
         let result = self.run(options);
         // After a cutover, the process stays to keep leases alive.
         let is_refused = result == Some(false) || (result.is_none() && self.is_switched);
-        assert!(is_refused, "rule 1: a command ran in the wrong direction");
+        assert!(is_refused, "a command ran in the wrong direction");
     }
 }
 
@@ -244,7 +244,7 @@ fn supervisors_and_operators_break_no_rule() {
         site.world.run_for(4000 * LOCK_TTL as u64);
         for side in 0..2 {
             let model = site.world.model(side);
-            assert!(model.entries().all(|it| it.lease == 0), "rule 4: an unused lease lives on");
+            assert!(model.entries().all(|it| it.lease == 0), "an unused lease lives on");
         }
     }
 }
@@ -258,7 +258,7 @@ fn a_restarted_forward_process_does_not_undo_a_rollback() {
     assert_eq!(world.run(world.switch()), "");
     for _ in 0..3 {
         assert!(world.run(forward).contains("alarm disarm"));
-        assert!(!world.model(1).accepts_writes(), "rule 1: a completed cutover was undone");
+        assert!(!world.model(1).accepts_writes(), "a completed cutover was undone");
         world.run_for(300_000);
     }
     world.model(1).set_alarm(Access::Switched, false);
@@ -290,7 +290,7 @@ fn a_forgotten_reverse_service_never_unblocks_the_old_cluster() {
         for service in [plain, flagged] {
             let message = world.run(service);
             assert!(message.contains(&needed), "{message}");
-            assert!(!world.model(0).accepts_writes(), "rule 1: a completed cutover was undone");
+            assert!(!world.model(0).accepts_writes(), "a completed cutover was undone");
         }
         world.start(world.replicate());
         world.run_for(5000);
@@ -318,7 +318,7 @@ fn keys_of_clients_are_never_deleted_without_an_order() {
         world.run_for(5000);
         process.fault.set(Some(Fault::Signal));
         for key in orders {
-            assert!(world.model(1).content(key.as_bytes()).is_some(), "rule 2: {key} was deleted");
+            assert!(world.model(1).content(key.as_bytes()).is_some(), "{key} was deleted");
         }
     }
 }
@@ -351,7 +351,7 @@ fn a_different_order_is_found_and_repaired() {
         world.model(1).apply(&[recreate, crate::engine::position::mark(0)]);
     }
     let details = verify(&mut world).details();
-    assert_eq!(details.len(), 2, "rule 3: {details:?}");
+    assert_eq!(details.len(), 2, "{details:?}");
     assert_eq!(details[0], "c: created in a different order");
     world.may_renumber = true;
     assert_eq!(world.run(world.switch()), "");
