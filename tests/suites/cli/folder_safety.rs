@@ -97,6 +97,23 @@ fn export_omits_locks_and_needs_a_decision_on_other_expiring_keys() {
 }
 
 #[test]
+fn a_failed_export_prints_no_part_of_the_document() {
+    let server = start_with_expiring_keys();
+    succeed(&server, "put /app/a 1");
+    let binary = Request::new("PUT", "/kv/app/z").body([0xff]);
+    assert_eq!(server.client().send(&binary).unwrap().status(), 201);
+    for line in [
+        "export /app/",
+        "export /app/ /dev/stdout",
+        "export /app/ --format=toml",
+        "export /app/ --format=env --permanent",
+    ] {
+        let output = run_line(&server, line);
+        assert!(output.status != 0 && output.stdout.is_empty(), "{line}: {output:?}");
+    }
+}
+
+#[test]
 fn a_move_leaves_locks_alone_and_needs_a_flag_to_make_keys_permanent() {
     let server = start_with_expiring_keys();
     // The key stays in its directory, and so still expires.

@@ -2,8 +2,8 @@
 
 use std::{
     ffi::OsString,
-    fs::{self, File},
-    io::{self, BufWriter, Stdout, Write},
+    fs,
+    io::{self, BufWriter, Seek as _, Write},
     mem,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -22,6 +22,7 @@ use callboard_client::{
         signals::before_termination,
     },
 };
+use tempfile::SpooledTempFile;
 
 use crate::{
     documents::{
@@ -36,6 +37,9 @@ use crate::{
         range::Pages,
     },
 };
+
+/// How much of a document for a stream is kept in memory. A larger one goes to a temporary file.
+const SPOOL_MEMORY_BYTES_MAX: usize = 64 << 20;
 
 /// Export a folder to a file or directory
 ///
@@ -250,8 +254,8 @@ impl Export {
                 *temporary = Some(writer.staging_path().to_owned());
                 return Ok(Export::Files(writer));
             }
-            None => Destination::Stdout(io::stdout()),
-            Some(target) if is_stream(target) => Destination::Device(open_stream(target)?),
+            None => Destination::stream(io::stdout()),
+            Some(target) if is_stream(target) => Destination::stream(open_stream(target)?),
             Some(target) => {
                 let file = AtomicFile::create(target, 0o666)?;
                 *temporary = Some(file.path().to_owned());
@@ -279,18 +283,28 @@ impl Export {
     }
 }
 
-/// The destination of a document.
+/// The destination of a document, which gets nothing until the document is complete.
+///
+/// The beginning of a document is often valid by itself, so a reader of a pipe, such as
+/// `apply --prune`, would take it for the whole folder.
 enum Destination {
-    Stdout(Stdout),
-    Device(File),
+    Stream { spool: SpooledTempFile, stream: Box<dyn Write> },
     New(AtomicFile),
 }
 
 impl Destination {
+    fn stream(stream: impl Write + 'static) -> Destination {
+        let spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES_MAX);
+        Destination::Stream { spool, stream: Box::new(stream) }
+    }
+
     fn commit(output: BufWriter<Destination>) -> io::Result<()> {
         match output.into_inner().map_err(io::IntoInnerError::into_error)? {
-            Destination::Stdout(mut stdout) => stdout.flush(),
-            Destination::Device(_) => Ok(()),
+            Destination::Stream { mut spool, mut stream } => {
+                spool.rewind()?;
+                io::copy(&mut spool, &mut stream)?;
+                stream.flush()
+            }
             Destination::New(file) => file.commit(),
         }
     }
@@ -299,16 +313,16 @@ impl Destination {
 impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Destination::Stdout(stdout) => stdout.write(bytes),
-            Destination::Device(file) => file.write(bytes),
+            Destination::Stream { spool, .. } => spool.write(bytes).map_err(|error| {
+                io::Error::other(format!("cannot hold the export in TMPDIR: {error}"))
+            }),
             Destination::New(file) => file.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Destination::Stdout(stdout) => stdout.flush(),
-            Destination::Device(file) => file.flush(),
+            Destination::Stream { .. } => Ok(()),
             Destination::New(file) => file.flush(),
         }
     }
