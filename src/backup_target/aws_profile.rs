@@ -128,7 +128,7 @@ fn check_profile_without_keys(profile: &str) -> io::Result<()> {
     }
     let has = |name: &&str| values.contains_key(*name);
     if let Some(name) = unsupported_setting() {
-        Err(io::Error::other(format!("{name} is not supported")))
+        Err(io::Error::other(format!("{name} is not supported and must be removed")))
     } else if ["aws_access_key_id", "aws_secret_access_key"].iter().any(has) {
         Err(io::Error::other("its keys are incomplete or in the config file"))
     } else if values.is_empty() && profile != "default" {

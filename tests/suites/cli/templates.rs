@@ -54,7 +54,7 @@ fn errors_name_their_cause() {
     fs::write(server.dir().join("part.j2"), "\n{{ typo }}").unwrap();
     for (template, message) in [
         ("{{ folder('/app/').blue.prot }}", "prot` is undefined"),
-        ("{{ typo | tojson }}", "`typo` is undefined"),
+        ("{{ typo | tojson }}", "`typo` is undefined; correct the name"),
         ("{{ {'a': [typo]} | tojson }}", "`typo` is undefined"),
         ("{{ key('/none', typo) }}", "there is no key /none"),
         ("{{ key('/none', 1, 2) }}", "too many arguments"),

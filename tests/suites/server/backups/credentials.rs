@@ -62,7 +62,7 @@ fn an_unusable_profile_is_an_error_although_the_instance_role_works() {
         (&[named], "[profile p]\nregion = here", LISTED, true),
         (&[named], "", "it is missing", false),
         (&[named], "[profile p]\nrole_arn = x", "role_arn is not supported", false),
-        (&[named, keys], "[profile p]\nrole_arn = x", "role_arn is not supported", false),
+        (&[named, keys], "[profile p]\nrole_arn = x", "must be removed", false),
         (&[], "[default]\nsso_session = x", "sso_session is not supported", false),
         (&[named], KEYS, "in the config file", false),
         (&[named, unreadable], "[profile p]\nregion = here", "Is a directory", false),

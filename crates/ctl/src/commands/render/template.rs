@@ -182,11 +182,10 @@ fn describe(mut error: &Error) -> CommandError {
         error = cause;
     }
     let mut message = match (error.kind(), error.detail()) {
-        (ErrorKind::InvalidOperation | ErrorKind::UndefinedError, Some(detail)) => {
-            detail.to_owned()
-        }
-        (kind @ ErrorKind::UndefinedError, None) => {
-            format!("{kind}; correct the name, give a `default`, or select with `defined` first")
+        (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
+        (kind @ ErrorKind::UndefinedError, detail) => {
+            let cause = detail.map_or_else(|| kind.to_string(), str::to_owned);
+            format!("{cause}; correct the name, give a `default`, or select with `defined` first")
         }
         (kind, Some(detail)) => format!("{kind}: {detail}"),
         (kind, None) => kind.to_string(),

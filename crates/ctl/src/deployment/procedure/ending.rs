@@ -9,7 +9,10 @@ use callboard_client::{
 };
 use callboard_common::{go_values::format_duration, trials::TRIAL_TIME};
 
-use super::{OUTAGE_MAX, PlanKind, Procedure, Step, is_outage};
+use super::{
+    OUTAGE_MAX, PlanKind, Procedure, Step, is_outage,
+    text::{CHECK_OTHER_CHANGE, DO_NOT_RETRY},
+};
 use crate::cluster::activity::one_line;
 
 /// A request to end the trial.
@@ -114,10 +117,13 @@ impl Procedure {
             TrialState::Replaced => {
                 let user = Some(one_line(&response.successor)).filter(|user| !user.is_empty());
                 let user = user.map_or_default(|user| format!(" by {user}"));
-                format!("replaced by the later deployment of revision {ended}{user}")
+                format!(
+                    "replaced by the later deployment of revision {ended}{user}\n{DO_NOT_RETRY}"
+                )
             }
             TrialState::Overwritten => {
-                format!("not reverted: {} was modified concurrently", shown(&response.key))
+                let key = shown(&response.key);
+                format!("not reverted: {key} was modified concurrently\n{CHECK_OTHER_CHANGE}")
             }
             TrialState::Unknown | TrialState::Open | TrialState::Accepted => {
                 "the cluster has no trial of this change, and reverts one that arrives late"

@@ -331,8 +331,8 @@ fn the_cluster_says_how_the_trial_has_ended() {
             vec![lost(3, "end(accept)"), (4, trial(TrialState::Accepted), "success|applied by 1")],
         ),
         ("too late", vec![(1, trial(TrialState::Expired), "failure|had lost contact")]),
-        ("replaced", vec![(1, trial(TrialState::Replaced), "failure|revision 6 by bob")]),
-        ("overwritten", vec![(1, trial(TrialState::Overwritten), "failure|not reverted")]),
+        ("replaced", vec![(1, trial(TrialState::Replaced), "failure|6 by bob\ndo not retry")]),
+        ("overwritten", vec![(1, trial(TrialState::Overwritten), "failure|not reverted|repeat")]),
         ("unknown", vec![lost(31, "failure|unless it has received the acceptance")]),
         (
             "canceled",
@@ -366,7 +366,11 @@ fn a_job_never_writes_over_a_newer_one() {
             "on trial",
             vec![
                 refused(),
-                (0, planned(Plan { replaced: vec![6], ..change(6, 2) }), "failure|overtaken"),
+                (
+                    0,
+                    planned(Plan { replaced: vec![6], ..change(6, 2) }),
+                    "failure|overtaken|not retry",
+                ),
             ],
         ),
         (

@@ -16,6 +16,12 @@ const INLINE_NAMES_MAX: usize = 5;
 /// A shorter absence of a watcher is not worth a note.
 const NOTED_ABSENCE_SECONDS: f64 = 3.0;
 
+/// The next step for a job that a later job has superseded.
+pub const DO_NOT_RETRY: &str = "do not retry this job, because it would overwrite the later change";
+/// The next step for a job whose keys another client has written.
+pub const CHECK_OTHER_CHANGE: &str =
+    "check the other change with `callboard history`, and repeat this job if it still applies";
+
 /// Returns `heading`, and below it a line for each rejection.
 pub fn rejections(heading: &str, named: &NamedWatchers) -> String {
     let mut lines = vec![format!("{heading} by {}:", count_watchers(named.rejected))];

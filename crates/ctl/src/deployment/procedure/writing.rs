@@ -68,10 +68,10 @@ impl Procedure {
         let newer: Vec<_> = newer.map(|(key, _)| key.clone()).collect();
         if let Some(revision) = plan.replaced.iter().find(|revision| **revision > since) {
             let message = format!("the deployment of revision {revision} has overtaken this one");
-            return self.give_up(CommandError::failure(message));
+            return self.give_up(CommandError::failure(message).with_hint(text::DO_NOT_RETRY));
         }
         if !newer.is_empty() {
-            return self.give_up(conflict(&newer));
+            return self.give_up(conflict(&newer).with_hint(text::CHECK_OTHER_CHANGE));
         }
         // A key that had the wanted value may have lost it while the others were read.
         if plan.reverts.iter().any(|revision| *revision > plan.began) && has_time {
@@ -140,7 +140,8 @@ impl Procedure {
                 if may_write && !self.was_prompted {
                     return self.plan_step();
                 }
-                self.give_up(CommandError::failure("the keys were modified concurrently"))
+                let error = CommandError::failure("the keys were modified concurrently");
+                self.give_up(error.with_hint(text::CHECK_OTHER_CHANGE))
             }
             Ok(response) => {
                 // The watchers' verdicts on the values of a replaced trial count for the keys it keeps.
