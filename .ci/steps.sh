@@ -3,8 +3,7 @@
 # directory $results keeps the output of each step.
 
 is_background=false has_failed=false
-# The process of each background job, by the name of its function.
-declare -A background_jobs=()
+background_jobs=()
 
 # Each background job has a process group, so that all of its processes end with this script.
 trap 'for job in $(jobs -p); do kill -- "-$job" 2> /dev/null; done' EXIT
@@ -41,17 +40,14 @@ in_background() {
         is_background=true "$@"
         ! $has_failed
     } < /dev/null &
-    background_jobs[${*: -1}]=$!
+    background_jobs+=($!)
     set +m
 }
 
-# wait_for_background [FUNCTION]: waits for one background job, or for all.
 wait_for_background() {
-    local name
-    for name in ${1:-${!background_jobs[@]}}; do
-        wait "${background_jobs[$name]}" || has_failed=true
-        unset "background_jobs[$name]"
-    done
+    local pid
+    for pid in "${background_jobs[@]}"; do wait "$pid" || has_failed=true; done
+    background_jobs=()
 }
 
 # Limits the current background job to the CPU time that the other steps leave.
