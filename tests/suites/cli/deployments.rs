@@ -153,12 +153,13 @@ fn a_concurrent_change_is_neither_overwritten_nor_taken_for_success() {
     let server = start_server(&[]);
     let _render = start_render(&server);
     // The bad color comes last, because its check is repeated and would use up the next hook.
-    for (color, size, error) in [("blue", 2, "may have applied that change"), ("bad", 3, "web: ")] {
+    for (color, size) in [("blue", 2), ("bad", 3)] {
         write(&server, "app.yaml", &format!("{{color: {color}, size: {size}}}"));
         write(&server, "hook", &format!("{BINARY} put /app/size other"));
         let before = revision(&server);
         let apply = "apply app.yaml /app/ --applied-by=1 --revert-on-failure";
-        expect(&server, apply, 1, &[error, "not reverted: /app/size"]);
+        // The rest of the error depends on whether the job first sees the verdict or the trial's end.
+        expect(&server, apply, 1, &["not reverted: /app/size"]);
         assert_eq!(folder(&server), format!("color {color} size other"));
         assert_eq!(revision(&server), before + 2);
     }
