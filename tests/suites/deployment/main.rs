@@ -59,7 +59,7 @@ fn the_deployment_survives_faults() {
 }
 
 #[test]
-fn members_with_a_backup_fit_in_the_documented_memory() {
+fn members_with_a_backup_fit_in_their_memory() {
     in_sandbox("memory with a backup", || memory::run(&memory::Limits::with_backup()));
 }
 
