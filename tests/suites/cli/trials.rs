@@ -85,11 +85,14 @@ fn a_restore_reverts_an_open_trial_and_other_commands_refuse_to_ignore_it() {
 
 /// Is healthy unless its color is `sick`, or the file `broken` exists.
 const SERVICE: &str = r#"#!/bin/sh
-echo "$COLOR" > serving
+echo "$$ $COLOR" > serving
 test "$COLOR" != bad || { echo 'first line' >&2; echo 'no such color' >&2; exit 9; }
 exec sleep 600
 "#;
-const READY: &str = "#!/bin/sh\n! grep sick serving && ! ls broken 2>/dev/null\n";
+/// Until the program has replaced the file, that describes its predecessor.
+const READY: &str = r#"#!/bin/sh
+read -r pid color < serving && kill -0 "$pid" && test "$color" != sick && test ! -e broken
+"#;
 
 #[test]
 fn a_health_check_decides_until_the_end_of_the_bake() {

@@ -101,12 +101,10 @@ pub struct Turn {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// The order has changed nothing. It may succeed if it is repeated after the delay.
-    Refused {
-        reason: String,
-        retry_delay: Duration,
-    },
+    Refused { reason: String, retry_delay: Duration },
     /// It has the content, but does not work yet or any more. The reason may be empty.
     Unready(String),
+    /// It works. With a health check, this is reported each time that the check passes.
     Ready,
     /// It has the content, and has given up hope that it works. It may become ready nevertheless.
     Failing(String),

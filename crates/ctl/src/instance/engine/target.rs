@@ -21,6 +21,8 @@ pub struct Installed<C> {
     since: Duration,
     /// Since when it has been ready without interruption.
     ready_since: Option<Duration>,
+    /// When it has last reported its condition.
+    observed_at: Duration,
     is_confirmed: bool,
     /// Why it was last unready, until it has been ready for the minimum uptime again.
     problem: Option<String>,
@@ -58,6 +60,7 @@ impl<C: Clone + PartialEq> Engine<C> {
             version,
             since: self.now,
             ready_since: None,
+            observed_at: self.now,
             is_confirmed: false,
             problem: None,
             rejection: None,
@@ -99,6 +102,7 @@ impl<C: Clone + PartialEq> Engine<C> {
         }
         let Some(installed) = &mut self.installed else { return };
         installed.edit = None;
+        installed.observed_at = now;
         let ready_since = installed.ready_since.take();
         match condition {
             Condition::Ready => installed.ready_since = ready_since.or(Some(now)),
@@ -164,7 +168,11 @@ impl<C: Clone + PartialEq> Engine<C> {
         let installed = self.installed.as_ref().filter(|_| self.ordered.is_none())?;
         match installed.ready_since {
             Some(_) if installed.stage() == Stage::Applied => None,
-            Some(since) => Some(since + self.policy.min_uptime),
+            Some(since) => {
+                // A check may hang, so only one that passes after the minimum uptime is evidence.
+                let end = since + self.policy.min_uptime;
+                (self.policy.ready_timeout.is_none() || installed.observed_at >= end).then_some(end)
+            }
             None if installed.has_verdict() => None,
             None => Some(installed.since + self.policy.ready_timeout?),
         }

@@ -29,6 +29,10 @@ fn turn(ticket: i64, attempts: Vec<StoredAttempt>) -> Input<Value> {
     Input::Moved { position: Position::Holding(turn), key: "own".to_owned() }
 }
 
+fn ready() -> Input<Value> {
+    Input::Target(Condition::Ready)
+}
+
 fn unready() -> Input<Value> {
     Input::Target(Condition::Unready("status 500".to_owned()))
 }
@@ -53,8 +57,8 @@ impl Fixture {
         let startup =
             Startup { keys: keys(2, "good"), cached: None, installed: None, attempts: Vec::new() };
         let mut fixture = Fixture::start(name, lock, startup, "apply good");
-        fixture.check(0, Input::Target(Condition::Ready), "!accept");
-        fixture.check(2, Input::Tick, "accept 2|report 2");
+        fixture.check(0, ready(), "!accept");
+        fixture.check(2, ready(), "accept 2|report 2");
         fixture.check(2, Input::Recorded, "!apply");
         fixture.check(9, Input::Changed { revision: Some(5) }, "busy");
         fixture.check(10, Input::Tick, "read");
@@ -122,14 +126,23 @@ impl Fixture {
 #[test]
 fn a_check_must_pass_for_the_minimum_uptime_without_interruption() {
     let mut fixture = Fixture::with_change("a", None, "apply new");
-    fixture.check(11, Input::Target(Condition::Ready), "!accept");
+    fixture.check(11, ready(), "!accept");
     fixture.check(12, unready(), "!accept");
-    fixture.check(13, Input::Target(Condition::Ready), "!accept");
-    fixture.check(14, Input::Tick, "!accept");
-    fixture.check(15, Input::Tick, "accept 5|report 5");
+    fixture.check(13, ready(), "!accept");
+    fixture.check(14, ready(), "!accept");
+    fixture.check(15, ready(), "accept 5|report 5");
     fixture.check(20, unready(), "report 5 unhealthy status 500|!apply");
     let crash = Condition::Ended("exit status 1".to_owned());
     fixture.check(21, Input::Target(crash), "order(exit)|crashed exit status 1");
+}
+
+#[test]
+fn a_check_that_hangs_after_its_first_success_confirms_nothing() {
+    let mut fixture = Fixture::with_change("a", None, "apply new");
+    fixture.check(11, ready(), "!accept");
+    fixture.check(16, Input::Tick, "!accept");
+    fixture.check(17, unready(), "!accept");
+    fixture.check(19, Input::Tick, "apply good|report 5 not ready within 8s");
 }
 
 #[test]
@@ -138,7 +151,7 @@ fn an_instance_that_is_not_ready_in_time_goes_back_until_the_keys_are_written() 
     fixture.check(10, unready(), "");
     fixture.check(17, Input::Tick, "!apply");
     fixture.check(18, Input::Tick, "apply good|report 5 not ready within 8s: status 500");
-    fixture.check(18, Input::Target(Condition::Ready), "");
+    fixture.check(18, ready(), "");
     fixture.check(30, Input::Read(keys(5, "new")), "!apply|!accept");
     fixture.check(31, Input::Read(keys(7, "new")), "apply new");
 }
@@ -146,8 +159,8 @@ fn an_instance_that_is_not_ready_in_time_goes_back_until_the_keys_are_written() 
 #[test]
 fn a_holder_leaves_the_queue_only_after_its_attempt_is_gone() {
     let mut fixture = Fixture::trying();
-    fixture.check(11, Input::Target(Condition::Ready), "");
-    fixture.check(13, Input::Tick, "record nothing|!queue");
+    fixture.check(11, ready(), "");
+    fixture.check(13, ready(), "record nothing|!queue");
     fixture.check(13, Input::Recorded, "queue(false)");
 }
 
@@ -175,8 +188,8 @@ fn any_instance_removes_an_attempt_that_has_ended_or_is_from_another_cluster() {
 fn an_instance_that_waits_for_its_turn_reports_the_health_of_its_earlier_keys() {
     let mut fixture = Fixture::with_change("a", Some("/lock"), "queue(true)");
     fixture.check(11, unready(), "report 2 busy unhealthy status 500");
-    fixture.check(12, Input::Target(Condition::Ready), "!report");
-    fixture.check(14, Input::Tick, "report 2 busy|!unhealthy");
+    fixture.check(12, ready(), "!report");
+    fixture.check(14, ready(), "report 2 busy|!unhealthy");
 }
 
 #[test]
