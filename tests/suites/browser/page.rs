@@ -23,7 +23,7 @@ pub const WAIT: Duration = Duration::from_secs(30);
 /// How much of a page's text is printed when a test fails.
 const TEXT_CHARS_SHOWN: usize = 3000;
 
-/// Returns the center of an element if it is stationary and a click there would reach it.
+/// Returns the center of an element if it is stationary and enabled, and a click there would reach it.
 const CLICK_POINT: &str = "async function() {
     this.scrollIntoView({ block: 'center', behavior: 'instant' });
     const middle = () => {
@@ -33,7 +33,8 @@ const CLICK_POINT: &str = "async function() {
     const before = middle();
     await new Promise(requestAnimationFrame);
     const point = middle();
-    if (!point || String(point) !== String(before) || this.disabled) return null;
+    if (!point || String(point) !== String(before)) return null;
+    if (this.disabled || this.ariaDisabled === 'true') return null;
     const top = document.elementFromPoint(...point);
     return this.contains(top) || top?.closest('label')?.control === this ? point : null;
 }";

@@ -139,7 +139,7 @@ fn a_draft_survives_only_for_the_same_user() {
     network.expire_token();
     page.visit("#/keys/app/");
     sign_in(&page, ANN);
-    page.visit("#/keys/app/?new");
+    page.click(link("New key"));
     assert_eq!(page.value_of(field("Value")), "");
     page.visit("#/keys/app/mode");
     page.wait(".value");

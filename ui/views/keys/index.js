@@ -30,7 +30,7 @@ export function show(element, route) {
       if (isBack && view.active) view.scrollTo(view.active, true);
     },
   });
-  const newKey = h("a", { class: "button", role: "link" }, "New key");
+  const newKey = h("a", { class: "button", role: "link", "aria-disabled": "true" }, "New key");
   const details = h("a", { class: "button narrow-only" }, "Folder");
   const bar = h("div", { class: "keys-bar" }, search.element, newKey, details);
   fill(
