@@ -9,10 +9,11 @@ use std::{
 
 /// Returns the binary of this build.
 pub fn callboard() -> PathBuf {
-    // Cargo and nextest set the variable. A test that is run directly is in `deps`, next to the
-    // binary.
+    // Cargo and nextest set the variable. A test that is run directly is below the binary's directory.
     path_in("CARGO_BIN_EXE_callboard").unwrap_or_else(|| {
-        env::current_exe().unwrap().parent().unwrap().with_file_name("callboard")
+        let test = env::current_exe().unwrap();
+        let found = test.ancestors().map(|dir| dir.join("callboard")).find(|path| path.is_file());
+        found.expect("the binary is not built; run cargo build")
     })
 }
 
