@@ -1,6 +1,7 @@
 //! What the folder commands do with expiring keys, busy keys, lost responses and signals.
 
 use std::{
+    collections::BTreeMap,
     fs,
     sync::{
         Arc,
@@ -11,7 +12,7 @@ use std::{
 use test_support::{etcd, gate, http::Request, process::Process, server::Server};
 
 use crate::{
-    harness::{eventually, run, run_line, succeed, wait_for_output},
+    harness::{command, eventually, output_of, run, run_line, succeed, wait_for_output},
     running::{self, wrapped},
 };
 
@@ -111,6 +112,28 @@ fn a_failed_export_prints_no_part_of_the_document() {
         let output = run_line(&server, line);
         assert!(output.status != 0 && output.stdout.is_empty(), "{line}: {output:?}");
     }
+}
+
+#[test]
+fn a_large_export_needs_a_temporary_file_and_prints_nothing_without_one() {
+    let server = Server::start(&[]);
+    let value = "x".repeat(1 << 20);
+    for n in 0..65 {
+        let put = Request::new("PUT", &format!("/kv/app/k{n}")).body(value.clone());
+        assert_eq!(server.client().send(&put).unwrap().status(), 201);
+    }
+    let export = |dir| {
+        let mut command = command(&server, &["export", "/app/", "--format=json"]);
+        output_of(command.env("TMPDIR", server.dir().join(dir)), b"")
+    };
+    let failed = export("missing");
+    assert!(failed.status != 0 && failed.stderr.contains("TMPDIR"), "{}", failed.stderr);
+    assert_eq!(failed.stdout.len(), 0);
+
+    let exported = export(".");
+    assert_eq!(exported.status, 0, "{}", exported.stderr);
+    let document: BTreeMap<String, String> = serde_json::from_str(&exported.stdout).unwrap();
+    assert_eq!(document.values().filter(|it| **it == value).count(), 65);
 }
 
 #[test]
