@@ -472,7 +472,7 @@ paths:
                             absent_seconds: { type: number, nullable: true }
                             absence: { type: string, enum: [closed, between_polls, member_unavailable], description: Why the watcher has no open request. }
                             killed_seconds: { type: number, description: The time since an earlier process with this name has vanished without notice. }
-                            is_busy: { type: boolean, description: "The watcher is acting on a change, which may be later than the one in question." }
+                            is_busy: { type: boolean, description: "The watcher is acting on a change, which may be later than the one in question, or its health check is overdue." }
                             failed_checks: { type: integer, description: How often its process has become unhealthy after a confirmation. }
                             pending_reason: { type: string, description: "Why the watcher is pending, if it has said so." }
                             lock: { type: string, enum: [holding, waiting], description: The watcher's part in a rolling restart. }

@@ -116,7 +116,8 @@ pub struct NamedWatcher {
     /// The time since an earlier process with this name has vanished without notice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub killed_seconds: Option<f64>,
-    /// Whether it is acting on a change, which may be later than the one in question.
+    /// Whether it is acting on a change, which may be later than the one in question, or its health
+    /// check is overdue.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
     /// How often its process has become unhealthy after a confirmation.

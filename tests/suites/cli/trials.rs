@@ -118,6 +118,20 @@ fn a_health_check_decides_until_the_end_of_the_bake() {
 }
 
 #[test]
+fn a_bake_waits_for_a_health_check_that_hangs() {
+    let server = start_server(&[]);
+    write_script(&server, "service", SERVICE);
+    // The second success confirms the change, and the third check outlasts the bake.
+    let ready =
+        "grep -q hung serving || exit 0; echo >> checks; test $(wc -l < checks) -lt 3 || sleep 60";
+    write_script(&server, "ready", &format!("#!/bin/sh\ntest -e serving || exit 1\n{ready}"));
+    let line = "run /app/ --restart --min-uptime=1s --ready-command=./ready -- ./service";
+    let _run = start_named(&server, "web", line);
+    expect(&server, &format!("put /app/color hung {DEPLOY} --bake=5s"), 1, &["reverted: "]);
+    assert_eq!(folder(&server), "color green size 1");
+}
+
+#[test]
 fn a_program_that_ends_by_itself_fails_the_bake_and_loses_no_error_output() {
     let server = start_server(&[]);
     let script = "until test -e end; do sleep 0.05; done; head -c 120000 /dev/zero >&2";

@@ -22,13 +22,12 @@ use crate::{
     commands::check_target::CheckTarget,
     instance::{
         Link, Target,
-        engine::{Condition, Order},
+        engine::{CHECK_INTERVAL, Condition, Order},
     },
 };
 
-/// The pause between two health checks until the first has passed, and afterward.
+/// The pause between two health checks until the first has passed.
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one health check may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 

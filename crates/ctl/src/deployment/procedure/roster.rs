@@ -38,7 +38,7 @@ struct Awaited {
     /// Whether its health check has failed since its confirmation, even if only between two reports.
     was_unhealthy: bool,
     failed_checks: u64,
-    /// When it last had no try of a later change in progress.
+    /// When it last had neither a try of a later change in progress, nor an overdue health check.
     settled: Duration,
     is_listed: bool,
 }
@@ -215,8 +215,8 @@ impl Roster {
         self.awaited.values().filter(|it| it.was_unhealthy).map(|it| &it.last).collect()
     }
 
-    /// Whether each watcher that has applied the change has been without a try in progress since `time`.
-    /// A try of a later change hides whether this one still works.
+    /// Whether each watcher that has applied the change has been idle at some point since `time`. A try
+    /// of a later change or an overdue health check hides whether this one still works.
     pub fn has_settled_since(&self, time: Duration) -> bool {
         let mut applied = self.awaited.values().filter(|it| it.has_applied && it.is_listed);
         applied.all(|awaited| awaited.settled >= time)

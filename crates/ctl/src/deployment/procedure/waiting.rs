@@ -107,7 +107,8 @@ impl Procedure {
         if !bakes || (baked <= self.step_began && self.wait.roster.has_settled_since(baked)) {
             return Step::Inspect;
         }
-        let problem = "a watcher has not finished its try of a later change".to_owned();
+        let problem =
+            "a watcher has not finished its health check, or its try of a later change".to_owned();
         self.keep_waiting(self.step_began < self.wait.deadline, Some(problem))
     }
 

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::keys::version::KeysVersion;
 
+/// The pause between two health checks after the first has passed.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What the user has asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {

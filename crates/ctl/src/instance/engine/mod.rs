@@ -15,8 +15,8 @@ mod tests;
 use std::{mem, time::Duration};
 
 pub use self::contract::{
-    Attempt, Condition, Effect, Input, KeyState, KeysVersion, Order, Policy, Position, Startup,
-    StoredAttempt, Turn, Unusable,
+    Attempt, CHECK_INTERVAL, Condition, Effect, Input, KeyState, KeysVersion, Order, Policy,
+    Position, Startup, StoredAttempt, Turn, Unusable,
 };
 use self::{
     reading::Reading,
@@ -154,7 +154,8 @@ impl<C: Clone + PartialEq> Engine<C> {
     /// Returns when the engine needs the next [`Input::Tick`].
     pub fn deadline(&self) -> Option<Duration> {
         let retry = self.failure.as_ref().and_then(|failure| failure.retry_at);
-        let times = [self.reading.deadline(), self.verdict_deadline(), retry];
+        let times =
+            [self.reading.deadline(), self.verdict_deadline(), self.check_deadline(), retry];
         times.into_iter().flatten().filter(|at| *at > self.now && self.exit.is_none()).min()
     }
 

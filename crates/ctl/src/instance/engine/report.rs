@@ -74,7 +74,8 @@ impl<C: Clone + PartialEq> Engine<C> {
         }
         let pending = pending.filter(|reason| !reason.is_empty());
         report.pending = pending.as_deref().map_or_default(shortened_reason);
-        report.busy = revision.is_none() || self.reading.is_behind();
+        let is_check_overdue = self.check_deadline().is_some_and(|at| at <= self.now);
+        report.busy = revision.is_none() || self.reading.is_behind() || is_check_overdue;
     }
 
     fn add_lock(&self, report: &mut ConfirmRequest, stage: &Stage) {

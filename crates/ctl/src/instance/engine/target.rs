@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use callboard_common::go_values::format_duration;
 
-use super::{Condition, Effect, Engine, Exit, KeysVersion, Order, Stage};
+use super::{CHECK_INTERVAL, Condition, Effect, Engine, Exit, KeysVersion, Order, Stage};
 
 /// Why the latest keys have failed, and when they get another try.
 pub struct Failure {
@@ -176,6 +176,14 @@ impl<C: Clone + PartialEq> Engine<C> {
             None if installed.has_verdict() => None,
             None => Some(installed.since + self.policy.ready_timeout?),
         }
+    }
+
+    /// Returns when the next health check of a confirmed target is overdue. It may hang, so the
+    /// instance is busy from then until its result, which keeps a bake from ending.
+    pub(super) fn check_deadline(&self) -> Option<Duration> {
+        self.policy.ready_timeout?;
+        let installed = self.installed.as_ref().filter(|_| self.stage() == Stage::Applied)?;
+        Some(installed.observed_at + 2 * CHECK_INTERVAL)
     }
 
     /// Confirms a target that has been ready for long enough, and rejects one that is overdue.

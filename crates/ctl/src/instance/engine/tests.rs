@@ -60,6 +60,7 @@ impl Fixture {
         fixture.check(0, ready(), "!accept");
         fixture.check(2, ready(), "accept 2|report 2");
         fixture.check(2, Input::Recorded, "!apply");
+        fixture.check(9, ready(), "!busy");
         fixture.check(9, Input::Changed { revision: Some(5) }, "busy");
         fixture.check(10, Input::Tick, "read");
         fixture.check(10, Input::Read(keys(5, "new")), expected);
@@ -143,6 +144,16 @@ fn a_check_that_hangs_after_its_first_success_confirms_nothing() {
     fixture.check(16, Input::Tick, "!accept");
     fixture.check(17, unready(), "!accept");
     fixture.check(19, Input::Tick, "apply good|report 5 not ready within 8s");
+}
+
+#[test]
+fn an_instance_is_busy_while_a_check_is_overdue() {
+    let mut fixture = Fixture::with_change("a", None, "apply new");
+    fixture.check(11, ready(), "");
+    fixture.check(13, ready(), "report 5|!busy");
+    assert_eq!(fixture.engine.deadline(), Some(Duration::from_secs(15)));
+    fixture.check(15, Input::Tick, "report 5 busy");
+    fixture.check(16, ready(), "report 5|!busy");
 }
 
 #[test]
