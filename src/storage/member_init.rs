@@ -18,8 +18,9 @@ use super::{
     etcd_db::{self, EtcdDbError, ImportedDatabase},
     etcd_dir::{self, EtcdDirError},
     known_peers::init_roster,
-    mvcc::{Member, Membership, RaiseRevisionError, State, auth::AuthState, codec},
+    mvcc::{Member, Membership, State, auth::AuthState, codec},
     rejoin_record::RejoinRecord,
+    revision_floor::TooHigh,
     roster::Roster,
     snapshot::{SnapshotDir, SnapshotError, SnapshotName, SnapshotReader},
     state_file::{self, StateFileError},
@@ -57,7 +58,7 @@ pub enum MemberInitError {
     Foreign(EtcdDbError),
     /// The restored revision cannot be raised by the requested amount.
     #[error(transparent)]
-    Revision(#[from] RaiseRevisionError),
+    Revision(#[from] TooHigh),
     /// The log cannot be created.
     #[error(transparent)]
     Wal(#[from] WalError),

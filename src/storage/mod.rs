@@ -37,6 +37,7 @@ pub mod mvcc;
 pub mod record_file;
 pub mod recovery;
 pub mod rejoin_record;
+pub mod revision_floor;
 pub mod roster;
 pub mod salvage;
 pub mod sim_disk;

@@ -22,7 +22,7 @@ const HASH_BITS: u32 = 31;
 /// The ID of a v2 TTL's lease is this value plus the revision, or the next free one.
 pub const FIRST_V2_LEASE: i64 = 1 << 62;
 /// The bits of such an ID that the revision can take.
-const REVISION_BITS: u32 = 48;
+pub const REVISION_BITS: u32 = 48;
 
 /// What the ID of a key's lease says about it. A client that chooses an ID of another kind gets that
 /// kind's treatment.

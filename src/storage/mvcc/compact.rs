@@ -8,21 +8,18 @@ use super::{
     State,
     record::{KeyRecord, RevisionRecord},
 };
-use crate::{storage::tree::Tree, types::Revision};
+use crate::{
+    storage::{
+        revision_floor::{self, TooHigh},
+        tree::Tree,
+    },
+    types::Revision,
+};
 
-/// The highest revision that [`State::raise_revision`] allows. No cluster reaches it through its
+/// The highest revision that the command `RaiseRevision` sets. No cluster reaches it through its
 /// own writes, and it keeps the lease IDs of v2 TTLs, which are derived from revisions, far from
 /// overflowing.
 pub const RAISED_REVISION_MAX: u64 = 1 << 60;
-
-/// The requested increase would exceed the maximum revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("revision {revision} cannot be raised by {by}: the maximum is {RAISED_REVISION_MAX}")]
-pub struct RaiseRevisionError {
-    pub revision: Revision,
-    /// The requested increase.
-    pub by: u64,
-}
 
 /// The reason that a compaction failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,11 +87,9 @@ impl State {
     /// after a restore, because clients may have seen revisions of the lost cluster that are later
     /// than the restored one. Their watches then fail instead of silently missing changes, and no
     /// revision is reused.
-    pub fn raise_revision(&mut self, by: u64) -> Result<(), RaiseRevisionError> {
-        let raised =
-            self.revision.0.checked_add(by).filter(|&raised| raised <= RAISED_REVISION_MAX);
-        let raised = raised.ok_or(RaiseRevisionError { revision: self.revision, by })?;
-        self.revision = Revision(raised);
+    pub fn raise_revision(&mut self, by: u64) -> Result<(), TooHigh> {
+        revision_floor::check(self.revision, by)?;
+        self.revision = Revision(self.revision.0 + by);
         self.compacted = self.revision;
         self.compacted_record = None;
         self.no_deletions_after = None;
@@ -153,11 +148,11 @@ mod tests {
 
     #[test]
     fn revision_cannot_be_raised_beyond_the_maximum() {
-        for by in [u64::MAX, i64::MAX as u64, RAISED_REVISION_MAX] {
+        for by in [u64::MAX, i64::MAX as u64, (1 << 48) - 1] {
             let mut store = TestStore::new();
             assert!(store.state.raise_revision(by).is_err());
             assert_eq!(store.state.revision, Revision(1));
         }
-        assert!(TestStore::new().state.raise_revision(RAISED_REVISION_MAX - 1).is_ok());
+        assert!(TestStore::new().state.raise_revision((1 << 48) - 2).is_ok());
     }
 }

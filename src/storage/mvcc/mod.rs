@@ -22,7 +22,7 @@ mod tracking;
 pub mod trials;
 pub mod watch;
 
-pub use compact::{CompactError, RAISED_REVISION_MAX, RaiseRevisionError};
+pub use compact::{CompactError, RAISED_REVISION_MAX};
 pub use consistency::Inconsistency;
 pub use lease_change::LeaseChange;
 pub use membership::{Member, MemberError, Membership};
