@@ -1,13 +1,13 @@
 # A three-member development cluster on one machine, without TLS and reachable only from localhost.
 #
-#   ./package image && docker load -i target/packages/callboard-0.10.0-oci.tar
+#   ./package image && docker load -i target/packages/callboard-0.11.0-oci.tar
 #   docker compose -f packaging/compose.yaml up -d
 #   callboard status                                 # or any client, at http://localhost:2379, :22379 and :32379
 #   docker compose -f packaging/compose.yaml down    # add -v to delete the data
 name: callboard
 
 x-member: &member
-  image: callboard:0.10.0
+  image: callboard:0.11.0
   entrypoint: [callboard, serve]
   restart: on-failure
   stop_grace_period: 90s

@@ -106,10 +106,10 @@ impl Version {
     };
 
     /// The oldest release that can be in one cluster with this one. The handshake rejects earlier ones.
-    pub const OLDEST_PEER: Version = Version(0, 9, 0);
+    pub const OLDEST_PEER: Version = Version(0, 10, 0);
 
     /// The first release that has [`ClusterVersion::LATEST`].
-    pub const LATEST_CLUSTER_VERSION: Version = Version(0, 10, 0);
+    pub const LATEST_CLUSTER_VERSION: Version = Version(0, 11, 0);
 
     /// Parses a version such as `0.10.0`. A pre-release is not accepted, because it may lack
     /// commands of the release.
@@ -140,11 +140,14 @@ pub enum ClusterVersion {
     /// The cluster can hold trials.
     #[serde(rename = "0.10")]
     V0_10,
+    /// The continuous backup records its history, and `member/snap/db` is a directory.
+    #[serde(rename = "0.11")]
+    V0_11,
 }
 
 impl ClusterVersion {
     /// The newest version that this binary supports.
-    pub const LATEST: ClusterVersion = ClusterVersion::V0_10;
+    pub const LATEST: ClusterVersion = ClusterVersion::V0_11;
 }
 
 impl fmt::Display for ClusterVersion {
@@ -153,6 +156,7 @@ impl fmt::Display for ClusterVersion {
             ClusterVersion::V0_4 => "0.4",
             ClusterVersion::V0_5 => "0.5",
             ClusterVersion::V0_10 => "0.10",
+            ClusterVersion::V0_11 => "0.11",
         })
     }
 }

@@ -153,7 +153,7 @@ fn hello_of_one() -> Hello {
         from: MemberId(2),
         to: MemberId(3),
         protocol: hello::PROTOCOL,
-        server_version: "0.10.0".to_owned(),
+        server_version: "0.11.0".to_owned(),
         store_bytes_max: None,
         memory_bytes: None,
         peer_urls: vec!["http://a:1".to_owned()],

@@ -11,4 +11,4 @@ resources:
 images:
   - name: callboard
     newName: callboard # prefix with your registry
-    newTag: 0.10.0
+    newTag: 0.11.0

@@ -108,6 +108,7 @@ fn request(command: Command) -> Value {
         }
         Command::RaiseClusterVersion => json!({ "cluster_version_set": { "ver": "0.5" } }),
         Command::RaiseClusterVersionV0_10 => json!({ "cluster_version_set": { "ver": "0.10" } }),
+        Command::RaiseClusterVersionV0_11 => json!({ "cluster_version_set": { "ver": "0.11" } }),
         Command::Trial(TrialCommand { id, op, .. }) => {
             let mut request = trial_request(op);
             request["ID"] = id.to_string().into();

@@ -40,9 +40,9 @@ impl Command {
             Command::Checkpoint => "corruption check",
             Command::Alarm { .. } => "alarm",
             Command::RaiseRevision { .. } => "revision bump",
-            Command::RaiseClusterVersion | Command::RaiseClusterVersionV0_10 => {
-                "cluster version change"
-            }
+            Command::RaiseClusterVersion
+            | Command::RaiseClusterVersionV0_10
+            | Command::RaiseClusterVersionV0_11 => "cluster version change",
             Command::Trial(command) => match command.op {
                 TrialOp::Open(_) => "deployment",
                 TrialOp::Renew => "trial renewal",
@@ -64,6 +64,7 @@ impl Command {
                 | Command::RevokeToken { .. }
                 | Command::RaiseClusterVersion
                 | Command::RaiseClusterVersionV0_10
+                | Command::RaiseClusterVersionV0_11
                 | Command::Trial(TrialCommand { op: TrialOp::Renew | TrialOp::Accept, .. })
                 | Command::Track { .. }
                 | Command::DiscardFromLargest { .. }

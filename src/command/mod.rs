@@ -237,9 +237,11 @@ pub enum Command {
     #[serde(rename = "Trial@0.10.0")]
     Trial(TrialCommand),
     /// Makes the members reject a simple token. The state has no tokens, so it does not change.
-    /// Requires cluster version 0.10.
     #[serde(rename = "RevokeToken@0.10.0")]
     RevokeToken { token: TokenHash },
+    /// Raises the cluster version to 0.11.
+    #[serde(rename = "RaiseClusterVersion@0.11.0")]
+    RaiseClusterVersionV0_11,
 }
 
 impl Command {

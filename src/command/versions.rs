@@ -8,23 +8,9 @@
 use super::{proposer_and_rest, unsigned};
 use crate::types::{Index, Version};
 
-/// The commands that are proposed only at a cluster version which shows that all members have them.
-const BEHIND_CLUSTER_VERSION: [&str; 2] = ["RevokeToken", "Trial"];
-
 /// Returns the minimum version required to apply an encoded proposal, or `None` if any version can
 /// apply it.
 pub fn required_version(encoded: &[u8]) -> Option<Version> {
-    versioned_name(encoded).map(|(_, version)| version)
-}
-
-/// Returns the version that every member must be known to run before an encoded proposal enters the
-/// log. `None` if the command needs no such check, and so also works while a member is down.
-pub fn version_to_check(encoded: &[u8]) -> Option<Version> {
-    let (name, version) = versioned_name(encoded)?;
-    (!BEHIND_CLUSTER_VERSION.contains(&name)).then_some(version)
-}
-
-fn versioned_name(encoded: &[u8]) -> Option<(&str, Version)> {
     const MAP_OF_ONE: u8 = 0x81;
     let (_, rest) = proposer_and_rest(encoded)?;
     let (_time, command) = unsigned(rest)?;
@@ -34,8 +20,14 @@ fn versioned_name(encoded: &[u8]) -> Option<(&str, Version)> {
         [0xd9, len, ref rest @ ..] => (len, rest),
         _ => return None,
     };
-    let (name, version) = str::from_utf8(rest.get(..usize::from(len))?).ok()?.split_once('@')?;
-    Some((name, Version::parse(version)?))
+    let (_, version) = str::from_utf8(rest.get(..usize::from(len))?).ok()?.split_once('@')?;
+    Version::parse(version)
+}
+
+/// Returns the version that every member must be known to run before an encoded proposal enters the
+/// log. `None` if every supported peer has the command, which so also works while a member is down.
+pub fn version_to_check(encoded: &[u8]) -> Option<Version> {
+    required_version(encoded).filter(|version| *version > Version::OLDEST_PEER)
 }
 
 /// A committed entry that this version cannot decode. Skipping it would make the member diverge.

@@ -29,7 +29,7 @@ use crate::{
         apply::Applied,
         v3::{V3Applied, V3Error},
     },
-    types::{ClusterVersion, Index},
+    types::Index,
 };
 
 /// How long an operator's login waits for the log. etcdctl gives up after two seconds.
@@ -95,8 +95,7 @@ pub async fn issue_token(
     Ok(SimpleToken::with_index(&secret, Index(0)))
 }
 
-/// Revokes a simple token on all members. Returns `false`, and does nothing, if the token is unknown
-/// or some member may not support the command.
+/// Revokes a simple token on all members. Returns `false`, and does nothing, if the token is unknown.
 pub async fn revoke_token(api: &ApiContext, token: &str) -> Result<bool, RequestError> {
     let credential = Credential::new(token.as_bytes());
     let Some(&(token, _)) = credential.simple_token() else { return Ok(false) };
@@ -104,8 +103,7 @@ pub async fn revoke_token(api: &ApiContext, token: &str) -> Result<bool, Request
         api.wait_for_login(&credential).await;
     }
     // Made-up tokens would displace the revocations that the members remember.
-    let is_known = api.authenticator.identify(&api.published, &credential).is_some();
-    if !is_known || api.published.state.load().cluster_version() < ClusterVersion::V0_10 {
+    if api.authenticator.identify(&api.published, &credential).is_none() {
         return Ok(false);
     }
     api.propose(Command::RevokeToken { token }).await?;

@@ -15,11 +15,11 @@ use crate::{
         apply::Applied,
         mvcc::{
             State,
-            trials::{Trial, TrialError, TrialStatus},
+            trials::{Trial, TrialStatus},
         },
-        v3::{V3Applied, V3Error, V3Outcome},
+        v3::{V3Applied, V3Outcome},
     },
-    types::{ClusterVersion, ConnectionId, Revision, TrialId, UnixNanos},
+    types::{ConnectionId, Revision, TrialId, UnixNanos},
 };
 
 /// The change of a job.
@@ -49,8 +49,6 @@ impl ApiContext {
         let client = (|| self.budget_client(caller), connection);
         let authorize = || self.authorize_trial(caller, id, Some(&change));
         let user = self.confirm_denial(Confirm::Always, authorize).await?;
-        // Even a command that fails would keep release 0.9.0 from reading the log.
-        self.require_trials().await?;
         let cost = WriteCost::of_trial(&self.published.state.load(), &change);
         let _permit = self.admit_write(client, RequestClass::Writes, cost).await?;
         self.propose_trial(TrialCommand { caller: user, id, op: TrialOp::Open(change) }).await
@@ -77,14 +75,6 @@ impl ApiContext {
             }
             status => Ok((self.published.state.load().revision, status)),
         }
-    }
-
-    async fn require_trials(&self) -> Result<(), KeyError> {
-        let has_trials = || self.published.state.load().cluster_version() >= ClusterVersion::V0_10;
-        if !has_trials() {
-            self.read_index().await?;
-        }
-        if has_trials() { Ok(()) } else { Err(V3Error::Trial(TrialError::ClusterVersion).into()) }
     }
 
     async fn propose_trial(&self, command: TrialCommand) -> TrialResult {

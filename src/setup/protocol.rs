@@ -12,9 +12,6 @@ use super::{console::explained, member_files::MemberFiles};
 
 /// The start of the agent's first line, which it prints before it reads the request.
 pub(super) const GREETING: &str = "callboard setup agent is ready";
-/// Part of the error for files that lack some of the host's revocations. Release 0.9.0 has no
-/// [`ErrorKind`], and recognizes that error by this text.
-pub(super) const LACKS_REVOCATIONS: &str = "revokes more certificates";
 
 /// A request. The response is a `Result` of the named type and an [`AgentError`].
 #[derive(Serialize, Deserialize)]
@@ -65,30 +62,14 @@ impl From<CommandError> for AgentError {
     }
 }
 
-/// Encodes a response. It begins a line, whatever the login scripts have printed. An error is
-/// repeated as a plain message, which is the form that release 0.9.0 reads.
+/// Encodes a response. It begins a line, whatever the login scripts have printed.
 pub(super) fn encode_response(response: &Result<impl Serialize, AgentError>) -> String {
-    let mut text = format!("\n{}", serde_json::to_string(response).expect("it is plain data"));
-    if let Err(error) = response {
-        text = format!("{text}\n{}", serde_json::json!({ "Err": error.message }));
-    }
-    text
+    format!("\n{}", serde_json::to_string(response).expect("it is plain data"))
 }
 
 /// Finds the response in an agent's output.
 pub(super) fn decode_response<T: DeserializeOwned>(output: &str) -> Option<Result<T, AgentError>> {
-    if let Some(response) = output.lines().rev().find_map(|it| serde_json::from_str(it).ok()) {
-        return Some(response);
-    }
-    // An agent of release 0.9.0 sends only the message of an error.
-    let plain = |line| serde_json::from_str::<Result<(), String>>(line).ok()?.err();
-    let message = output.lines().rev().find_map(plain)?;
-    let kind = if message.contains(LACKS_REVOCATIONS) {
-        ErrorKind::LacksRevocations
-    } else {
-        ErrorKind::Other
-    };
-    Some(Err(AgentError { kind, message }))
+    output.lines().rev().find_map(|line| serde_json::from_str(line).ok())
 }
 
 /// How much is installed, and what happens to the service.
@@ -233,20 +214,14 @@ mod tests {
     #[test]
     fn an_error_has_its_kind_whichever_agent_sends_it() {
         let error = |kind, message: &str| Err(AgentError { kind, message: message.to_owned() });
-        let lacking = "the host's peer.crl revokes more certificates";
-        for response in
-            [Ok(7), error(ErrorKind::LacksRevocations, "a\nb"), error(ErrorKind::Other, lacking)]
-        {
+        for response in [Ok(7), error(ErrorKind::LacksRevocations, "a\nb")] {
             let output = format!("{GREETING}{}", encode_response(&response));
-            // Release 0.9.0 reads the last line that has this form.
-            let plain: Result<u8, String> =
-                serde_json::from_str(output.lines().next_back().unwrap()).unwrap();
-            assert_eq!(plain.as_ref(), response.as_ref().map_err(|error| &error.message));
             assert_eq!(decode_response::<u8>(&output), Some(response));
         }
+        let known = r#"{"Err":{"kind":"lacks-revocations","message":"a"}}"#;
         for (output, expected) in [
-            (format!(r#"{{"Err":"{lacking}"}}"#), error(ErrorKind::LacksRevocations, lacking)),
-            (r#"{"Err":"a"}"#.to_owned(), error(ErrorKind::Other, "a")),
+            // An agent of release 0.10.0 repeats an error as a plain message.
+            (format!("{known}\n{}", r#"{"Err":"a"}"#), error(ErrorKind::LacksRevocations, "a")),
             (r#"{"Err":{"kind":"new","message":"a"}}"#.to_owned(), error(ErrorKind::Other, "a")),
         ] {
             assert_eq!(decode_response::<u8>(&output), Some(expected));

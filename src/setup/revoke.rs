@@ -3,8 +3,8 @@
 use callboard_client::{error::CommandError, rpc::api::etcdserverpb::AuthUserListRequest};
 
 use super::{
-    connection::{Connection, fetch_from_each},
-    console::{Console, listed},
+    connection::Connection,
+    console::Console,
     directory::{ClusterDir, DirectorySelector, Owner, user_dir},
     member_files::Port,
     names::parse_name,
@@ -42,7 +42,6 @@ pub fn revoke_credentials(
     rollout.policy.prefers_certificates_only = matches!(owner, Owner::User(_));
     rollout.policy.required_files = ports.iter().map(|port| port.files().crl).collect();
     rollout.run(&mut dir, console)?;
-    check_releases(&dir, &cluster)?;
     if !is_complete {
         let message = "the certificates from this directory are revoked, but any that another copy \
             of it has issued to the former member still work, because its successor's were renewed";
@@ -57,25 +56,6 @@ pub fn revoke_credentials(
         "All members reject the revoked certificates."
     });
     Ok(())
-}
-
-/// Fails if a member runs a release that rejects certificates only by their serial numbers.
-fn check_releases(dir: &ClusterDir, cluster: &RunningCluster) -> Result<(), CommandError> {
-    let is_outdated = |page: &str| {
-        let version: serde_json::Value = serde_json::from_str(page).unwrap_or_default();
-        version["callboard"].as_str().is_some_and(|release| release.starts_with("0.9."))
-    };
-    let pages = cluster.endpoints.iter().zip(fetch_from_each(dir, &cluster.endpoints, "/version"));
-    let outdated = pages.filter(|(_, page)| page.as_deref().is_ok_and(is_outdated));
-    let outdated = listed(outdated.map(|(endpoint, _)| endpoint));
-    if outdated.is_empty() {
-        return Ok(());
-    }
-    Err(CommandError::failure(format!(
-        "the certificates from this directory are revoked, but release 0.9 at {outdated} still \
-         accepts any that another copy of it has issued"
-    ))
-    .with_hint("upgrade those members, which completes the revocation"))
 }
 
 fn find_owner(dir: &ClusterDir, text: &str) -> Result<Owner, CommandError> {

@@ -131,9 +131,14 @@ impl State {
                 }
                 Applied::Members(applied)
             }
-            Command::RaiseClusterVersion | Command::RaiseClusterVersionV0_10 => {
-                let is_minimum = *command == Command::RaiseClusterVersion;
-                let version = if is_minimum { ClusterVersion::V0_5 } else { ClusterVersion::V0_10 };
+            Command::RaiseClusterVersion
+            | Command::RaiseClusterVersionV0_10
+            | Command::RaiseClusterVersionV0_11 => {
+                let version = match command {
+                    Command::RaiseClusterVersion => ClusterVersion::V0_5,
+                    Command::RaiseClusterVersionV0_10 => ClusterVersion::V0_10,
+                    _ => ClusterVersion::V0_11,
+                };
                 let removed = self.raise_cluster_version(version);
                 outcome.leases.extend(removed.into_iter().map(LeaseChange::Revoked));
                 Applied::Published

@@ -14,7 +14,7 @@ use super::{
 use crate::types::{ClusterId, ClusterVersion, MemberId};
 
 /// The newest version of the snapshot record encoding. This binary also reads the earlier ones.
-pub const STATE_VERSION: u32 = 5;
+pub const STATE_VERSION: u32 = 6;
 
 /// The reason that a snapshot file could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -54,6 +54,7 @@ pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> Sna
         },
         revision: state.revision,
         state_version: match state.cluster_version() {
+            ClusterVersion::V0_11 => 6,
             ClusterVersion::V0_10 => 5,
             _ if state.kept().is_some_and(|kept| kept.discards_from_largest) => 4,
             _ if state.kept().is_some() => 3,

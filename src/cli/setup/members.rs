@@ -46,7 +46,7 @@ impl ClusterArgs {
 #[command(after_help = "Examples:
   callboard setup apply --dry-run
   callboard setup apply
-  callboard setup apply --package callboard_0.10.0_amd64.deb")]
+  callboard setup apply --package callboard_0.11.0_amd64.deb")]
 pub(super) struct ApplyArgs {
     /// Show the differences and run the checks, but change nothing
     #[arg(long, conflicts_with = "no_ssh")]

@@ -45,7 +45,7 @@ impl RpcHandlers {
         let version = || self.api.published.state.load().cluster_version();
         if version() < ClusterVersion::LATEST {
             self.require_upgraded_members()?;
-            self.api.propose(Command::RaiseClusterVersionV0_10).await?;
+            self.api.propose(Command::RaiseClusterVersionV0_11).await?;
             tracing::info!(cluster_version = %version(), "raised the cluster version");
         }
         Ok(RaiseClusterVersionResponse {

@@ -99,6 +99,7 @@ impl RequestClass {
             },
             Command::Expire { .. }
             | Command::RaiseClusterVersionV0_10
+            | Command::RaiseClusterVersionV0_11
             | Command::Compact { .. }
             | Command::PublishMember { .. }
             | Command::Members(_)

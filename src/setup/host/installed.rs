@@ -19,7 +19,6 @@ use crate::{
         options::{
             self, Options, OptionsFile, differences, is_for_bootstrap, needs_restart, shown,
         },
-        protocol::LACKS_REVOCATIONS,
     },
     tls::{
         SETUP_MEMBER_PREFIX,
@@ -149,7 +148,7 @@ pub(super) fn find_missing_revocations(
             texts.map(|text| parse_revocations(&text.unwrap_or_default()).unwrap_or_default());
         if installed.keys().any(|serial| !new.contains_key(serial)) {
             let message =
-                format!("these files are outdated: the host's {name} {LACKS_REVOCATIONS}");
+                format!("these files are outdated: the host's {name} revokes more certificates");
             return Ok(Some(CommandError::failure(message).with_hint(
                 "use the latest copy of the cluster's directory; if that is lost, `callboard setup \
                  apply` adds the hosts' revocations to an older copy",

@@ -22,7 +22,7 @@ use crate::{
         host::installed_path,
         member_files::Port,
         names::MemberAddress,
-        protocol::{DataIds, LACKS_REVOCATIONS, Plan},
+        protocol::{DataIds, Plan},
         running_cluster::{RunningCluster, has_started},
     },
 };
@@ -152,9 +152,9 @@ impl Visit<'_> {
                 Ok::<_, CommandError>(())
             });
             if let Err(cause) = merged {
-                let error = CommandError::failure(format!(
-                    "these files are outdated: the host {LACKS_REVOCATIONS}"
-                ));
+                let error = CommandError::failure(
+                    "these files are outdated: the host revokes more certificates",
+                );
                 *result = Err(error.with_hint(explained(cause)));
             }
         }

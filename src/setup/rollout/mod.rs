@@ -123,11 +123,13 @@ impl Rollout {
                     let name = it.alarm().as_str_name();
                     format!("Warning: the alarm {name} stops writes. Run `callboard doctor`.")
                 }));
-                let available = probe::available_cluster_version(dir, &cluster.endpoints);
-                console.print_all(available.map(|version| {
+                let available = probe::available_raise(dir, &cluster.endpoints);
+                console.print_all(available.map(|raise| {
                     format!(
-                        "--revert-on-failure needs cluster version {version}. Once you no longer need \
-                         to downgrade, run `callboard cluster-version raise`."
+                        "The cluster version is {}. {}Once you no longer need to downgrade, run \
+                         `callboard cluster-version raise`.",
+                        raise.from,
+                        raise.effects()
                     )
                 }));
             }

@@ -15,7 +15,10 @@ use callboard_client::{
         request_op::Request,
     },
 };
-use callboard_common::{cluster::Metrics, metric_names};
+use callboard_common::{
+    cluster::{Metrics, VersionRaise},
+    metric_names,
+};
 
 use super::procedure::Faults;
 use crate::{
@@ -125,15 +128,19 @@ pub(super) fn read_metrics(dir: &ClusterDir, endpoints: &[String]) -> Vec<(Strin
         .collect()
 }
 
-/// Returns the cluster version that all `endpoints` support, if the cluster is not at it yet.
-pub(super) fn available_cluster_version(dir: &ClusterDir, endpoints: &[String]) -> Option<String> {
+/// Returns the raise to the version that all `endpoints` support, unless the cluster is at it.
+pub(super) fn available_raise(dir: &ClusterDir, endpoints: &[String]) -> Option<VersionRaise> {
     let all = read_metrics(dir, endpoints);
-    let latest = all.first()?.1.info(metric_names::CLUSTER_VERSION_INFO, "latest")?;
+    let (_, first) = all.first()?;
+    let current = first.info(metric_names::CLUSTER_VERSION_INFO, "version")?;
+    let latest = first.info(metric_names::CLUSTER_VERSION_INFO, "latest")?;
     let is_behind = |(_, metrics): &(String, Metrics)| {
         metrics.info(metric_names::CLUSTER_VERSION_INFO, "latest") == Some(latest)
             && metrics.info(metric_names::CLUSTER_VERSION_INFO, "version") != Some(latest)
     };
-    all.iter().all(is_behind).then(|| latest.to_owned())
+    all.iter()
+        .all(is_behind)
+        .then(|| VersionRaise { from: current.to_owned(), to: latest.to_owned() })
 }
 
 /// Describes a failure of the backup that a voter among `endpoints` reports.

@@ -23,7 +23,9 @@ impl Target {
     pub(super) fn of(state: &State, path: &[u8], op: &V2Op) -> Target {
         match state.cluster_version {
             ClusterVersion::V0_4 => Target::Key,
-            ClusterVersion::V0_5 | ClusterVersion::V0_10 => by_rule(state, path, op),
+            ClusterVersion::V0_5 | ClusterVersion::V0_10 | ClusterVersion::V0_11 => {
+                by_rule(state, path, op)
+            }
         }
     }
 }

@@ -23,7 +23,7 @@ fn doctor_names_the_release_that_a_rejected_member_needs() {
         .header("X-Callboard-Store", "0,0");
     cluster.member(2).terminate();
     let response = Client::new(cluster[0].peer_addr()).send(&handshake).unwrap().text();
-    assert!(response.contains("install callboard 0.9.0 or later"), "{response}");
+    assert!(response.contains("install callboard 0.10.0 or later"), "{response}");
     let is_reported = |cluster: &Cluster| {
         output(cluster, &["doctor"]).contains("n2 runs a release that is too old")
     };

@@ -35,6 +35,7 @@ pub fn of(command: &Command, random: &mut Random) -> Option<(&'static str, Reque
         }
         Command::RaiseClusterVersion
         | Command::RaiseClusterVersionV0_10
+        | Command::RaiseClusterVersionV0_11
         | Command::Trial(_)
         | Command::Track { .. }
         | Command::DiscardFromLargest { .. }

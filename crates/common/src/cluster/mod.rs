@@ -9,6 +9,7 @@ mod json;
 mod metrics;
 mod replicas;
 mod snapshot_transfer;
+mod version_raise;
 
 use std::{
     net::IpAddr,
@@ -23,6 +24,7 @@ pub use json::ClusterJson;
 pub use metrics::Metrics;
 pub use replicas::format_lag;
 pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
+pub use version_raise::VersionRaise;
 
 use crate::{
     endpoint_failure::{EndpointFailure, EndpointFailureKind},
@@ -286,14 +288,15 @@ impl ClusterState {
         reported.max().map(|(_, version)| version)
     }
 
-    /// Returns the cluster version that every member supports, if the cluster is not at it yet.
-    pub fn available_cluster_version(&self) -> Option<&str> {
+    /// Returns the raise to the version that every member supports, unless the cluster is at it.
+    pub fn available_raise(&self) -> Option<VersionRaise> {
         let members = self.members.iter().filter(|it| it.is_up() || !it.is_replica());
         let mut supported =
             members.map(|it| it.metrics.info(metric_names::CLUSTER_VERSION_INFO, "latest"));
         let latest = supported.next()??;
-        (supported.all(|it| it == Some(latest)) && self.cluster_version()? != latest)
-            .then_some(latest)
+        let current = self.cluster_version()?;
+        (supported.all(|it| it == Some(latest)) && current != latest)
+            .then(|| VersionRaise { from: current.to_owned(), to: latest.to_owned() })
     }
 
     /// Returns the voting members.

@@ -6,12 +6,13 @@ use crate::cluster::{ClusterState, ExposedKey};
 
 /// Suggests raising the cluster version once every member supports a newer one.
 pub fn outdated(state: &ClusterState) -> Vec<Problem> {
-    let Some(latest) = state.available_cluster_version() else { return Vec::new() };
-    let message = format!("the cluster version can be raised to {latest}");
-    let problem = Problem::new(Severity::Advice, "cluster-version", message).because(
-        "`--revert-on-failure` requires that. It cannot be undone: \
-         older releases can then neither join the cluster nor read its files",
-    );
+    let Some(raise) = state.available_raise() else { return Vec::new() };
+    let message = format!("the cluster version can be raised to {}", raise.to);
+    let problem = Problem::new(Severity::Advice, "cluster-version", message).because(format!(
+        "{}The raise cannot be undone: older releases can then neither join the cluster nor read \
+         its files",
+        raise.effects()
+    ));
     vec![problem.client("cluster-version raise")]
 }
 

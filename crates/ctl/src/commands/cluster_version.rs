@@ -19,7 +19,7 @@ enum ClusterVersionCommand {
     /// Show the cluster version
     #[command(after_help = "Examples:\n  callboard cluster-version status")]
     Status,
-    /// Enable the corrections of the installed release. This rules out a downgrade
+    /// Enable what needs the installed release on all members. This rules out a downgrade
     #[command(after_help = "Examples:\n  callboard cluster-version raise")]
     Raise {
         /// Do not prompt for confirmation

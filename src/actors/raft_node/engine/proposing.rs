@@ -80,7 +80,7 @@ impl RaftEngine {
     /// Returns the version that a proposal requires, if another member is not known to run it. A
     /// replica holds nothing up: one that is too old exits, and names the release that it needs.
     pub(super) fn missing_version(&self, proposal: &[u8]) -> Option<Version> {
-        let required = version_to_check(proposal).filter(|it| *it > Version::OLDEST_PEER)?;
+        let required = version_to_check(proposal)?;
         let members = self.membership.members().iter();
         let mut peers = members.filter(|it| it.id != self.config.id && !it.is_replica());
         let is_supported = peers.all(|peer| {

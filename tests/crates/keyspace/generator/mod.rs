@@ -149,6 +149,7 @@ impl Generator {
             };
             // The simulation of deployments covers trials.
             0, Command::RaiseClusterVersionV0_10 => Command::RaiseClusterVersionV0_10;
+            0, Command::RaiseClusterVersionV0_11 => Command::RaiseClusterVersionV0_11;
             0, Command::Trial(_) => {
                 Command::Trial(TrialCommand { caller: None, id: TrialId(1), op: TrialOp::Renew })
             };

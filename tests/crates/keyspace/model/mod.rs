@@ -147,7 +147,9 @@ impl Model {
             }
             Command::RevokeToken { .. } => return Response::V3(self.revision, Ok(Outcome::Done)),
             Command::RaiseClusterVersion => self.raise_version(),
-            Command::RaiseClusterVersionV0_10 | Command::Trial(_) => {
+            Command::RaiseClusterVersionV0_10
+            | Command::RaiseClusterVersionV0_11
+            | Command::Trial(_) => {
                 unreachable!("the simulation of deployments covers trials")
             }
             Command::Alarm { member, kind, raised: true } => {

@@ -83,7 +83,7 @@ impl Cluster {
             attempts: BTreeMap::new(),
             calls: BTreeMap::new(),
         };
-        cluster.apply(Command::RaiseClusterVersionV0_10);
+        cluster.apply(Command::RaiseClusterVersionV0_11);
         for key in &KEYS[..2] {
             cluster.put(key, "good-0".into());
         }

@@ -55,6 +55,7 @@ fn golden_command(command: &Command) -> &'static str {
         Command::Members(MemberChange::Update { .. }) => "member-update",
         Command::RaiseClusterVersion => "raise-cluster-version",
         Command::RaiseClusterVersionV0_10 => "raise-cluster-version-0.10",
+        Command::RaiseClusterVersionV0_11 => "raise-cluster-version-0.11",
         Command::Trial(_) => "trial-open",
         Command::RevokeToken { .. } => "revoke-token",
         Command::Track { .. } => "track-start",

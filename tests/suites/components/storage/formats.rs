@@ -277,6 +277,7 @@ fn commands_version_1_stay_readable() {
     for (name, command) in [
         ("raise-cluster-version", Command::RaiseClusterVersion),
         ("raise-cluster-version-0.10", Command::RaiseClusterVersionV0_10),
+        ("raise-cluster-version-0.11", Command::RaiseClusterVersionV0_11),
         ("trial-open", trial(TrialOp::Open(change))),
         ("trial-renew", trial(TrialOp::Renew)),
         ("trial-accept", trial(TrialOp::Accept)),

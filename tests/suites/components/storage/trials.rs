@@ -1,4 +1,4 @@
-//! Record format 5, which has the trials.
+//! Record formats 5 and 6, which have the trials.
 
 use callboard::{
     command::{
@@ -6,7 +6,7 @@ use callboard::{
         V3Put,
     },
     storage::{mvcc::State, state_file, v3},
-    types::{ClusterId, MemberId, Revision, Term, TrialId, UnixNanos},
+    types::{ClusterId, ClusterVersion, MemberId, Revision, Term, TrialId, UnixNanos},
 };
 
 use super::shared_paths::{run, through_golden_snapshot};
@@ -60,4 +60,21 @@ fn trials_with_every_outcome_are_stored_as_in_the_golden_snapshot() {
     assert_eq!((loaded.trials().open().len(), loaded.trials().ended().len()), (1, 6));
     update(&mut loaded, 17, TrialOp::Revert);
     assert_eq!(run(&mut loaded, "compact"), "/a=15");
+}
+
+#[test]
+fn cluster_version_0_11_has_record_format_6_and_includes_the_earlier_versions() {
+    let (minimum, trials) = (Command::RaiseClusterVersion, Command::RaiseClusterVersionV0_10);
+    for earlier in [Command::Checkpoint, minimum, trials] {
+        let mut state = State::new(Vec::new());
+        apply(&mut state, earlier.clone());
+        apply(&mut state, Command::RaiseClusterVersionV0_11);
+        apply(&mut state, earlier);
+        open(&mut state, 11);
+
+        let loaded = through_golden_snapshot(&state, "state-v6/trial.snap.hex");
+        assert_eq!(state_file::meta_of(&loaded, ClusterId(1), MemberId(1)).state_version, 6);
+        assert_eq!(loaded.cluster_version(), ClusterVersion::V0_11);
+        assert_eq!(loaded.trials().open().len(), 1);
+    }
 }

@@ -95,7 +95,7 @@ fn a_v3_permission_for_a_prefix_does_not_reach_the_key_above_it() {
         let endpoint = format!("--endpoints={addr}");
         let status = [&endpoint, "--user=root:secret", "cluster-version", "status"];
         assert!(
-            poll(WAIT, || run(CALLBOARD, &status).1.contains("is 0.10").then_some(())).is_some()
+            poll(WAIT, || run(CALLBOARD, &status).1.contains("is 0.11").then_some(())).is_some()
         );
     }
 }

@@ -58,7 +58,7 @@ impl Procedure {
         if self.policy.reverts && !plan.has_trials {
             let error = CommandError::failure("--revert-on-failure requires cluster version 0.10");
             let hint = "upgrade all members, and run `callboard cluster-version raise`, which rules \
-                        out a downgrade; until then, deploy with the command of release 0.9.0";
+                        out a downgrade";
             return self.give_up(error.with_hint(hint));
         }
         let is_repeated = self.since.is_some();

@@ -50,6 +50,6 @@ fn a_command_that_every_supported_peer_has_waits_for_no_member() {
     let mut engine = start(RaftStartState { membership: members(&[7, 8, 9]), ..boot() });
     elect(&mut engine);
     let last = engine.last_index();
-    propose_named(&mut engine, 1, "RaiseClusterVersion@0.5.0");
+    propose_named(&mut engine, 1, "RaiseClusterVersion@0.10.0");
     assert_eq!(engine.last_index(), last.next());
 }
