@@ -485,15 +485,10 @@ paths:
                                 ahead: { type: string, description: The key that it waits for. Empty if there is none. }
                                 is_held_back: { type: boolean, description: That key records an instance that has rejected the change or died while trying it. }
                             had_applied: { type: boolean, description: "The watcher has confirmed the state, and is pending only because it has disappeared since." }
-                            pause_seconds: { type: number, description: "The watcher's longest recent pause, if it polls periodically and is between two polls." }
                       stopped:
                         type: array
                         description: Up to `limit` watchers that have been stopped. They are not counted.
                         items: *named_watcher
-                      outdated:
-                        type: array
-                        description: Always empty. Clients of 0.9.0 need it.
-                        items: { type: object }
                       unknown_members:
                         type: array
                         description: The members that have not responded, and may have watchers that are not listed.

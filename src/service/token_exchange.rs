@@ -166,7 +166,7 @@ async fn query_peers(api: &ApiContext, gap: Option<Index>) -> Outcome {
     outcome
 }
 
-/// Returns a peer's encoded table, which is empty if it runs release 0.9.0.
+/// Returns a peer's encoded table.
 async fn fetch(published: &PublishedState, client: &HttpClient, peer: &Member) -> Option<Bytes> {
     for address in peer.peer_urls.iter().filter_map(|url| PeerAddress::parse(url)) {
         // With the handshake, no member of another cluster or history responds.
@@ -174,12 +174,9 @@ async fn fetch(published: &PublishedState, client: &HttpClient, peer: &Member) -
         for (name, value) in published.hello(peer.id).headers() {
             request = request.header(name, value);
         }
-        match client.send(&address, request.body(Full::default()).ok()?, None).await {
-            Ok(response) if response.status() == StatusCode::OK => {
-                return Some(response.into_body());
-            }
-            Ok(response) if response.status() == StatusCode::NOT_FOUND => return Some(Bytes::new()),
-            _ => {}
+        let response = client.send(&address, request.body(Full::default()).ok()?, None).await;
+        if let Some(response) = response.ok().filter(|it| it.status() == StatusCode::OK) {
+            return Some(response.into_body());
         }
     }
     None

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{command::KeyRange, types::MemberId};
 
-/// The file's name in the directory of the peers, where release 0.9.0 skips it.
+/// The file's name in the directory of the peers.
 pub const FILE_NAME: &str = "watchers";
 
 /// One loop of a named watcher.

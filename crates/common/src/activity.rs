@@ -325,7 +325,6 @@ pub struct WatchersReport {
     /// The watchers that have a name.
     pub named: NamedWatchers,
     /// The deployments of these keys that the cluster holds, oldest first.
-    #[serde(default)]
     pub trials: Vec<OpenTrial>,
     /// The members whose watchers are missing or, if a revision was requested, may be.
     pub unavailable: Vec<Unavailable>,

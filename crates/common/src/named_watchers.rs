@@ -110,7 +110,7 @@ pub struct NamedWatcher {
     pub reason: Option<String>,
     /// The time for which no request has been open.
     pub absent_seconds: Option<f64>,
-    /// Why no request is open. A member of 0.9.0 does not say.
+    /// Why no request is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<AbsenceKind>,
     /// The time since an earlier process with this name has vanished without notice.
@@ -121,7 +121,6 @@ pub struct NamedWatcher {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
     /// How often its process has become unhealthy after a confirmation.
-    #[serde(default)]
     pub failed_checks: u64,
     /// Why it is pending, if it has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -135,16 +134,12 @@ pub struct NamedWatcher {
     /// Whether it has confirmed the state, and is pending only because it has disappeared since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub had_applied: bool,
-    /// Its longest recent pause, if it polls periodically and is between two polls. Jobs of 0.9.0
-    /// wait for that long.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pause_seconds: Option<f64>,
 }
 
 impl NamedWatcher {
     /// Whether it has no open request, but has not closed one either.
     pub fn is_expected(&self) -> bool {
-        self.absence.map_or(self.pause_seconds.is_some(), |kind| kind != AbsenceKind::Closed)
+        self.absence.is_some_and(|kind| kind != AbsenceKind::Closed)
     }
 
     /// Returns for how long it counts without a request.
@@ -158,14 +153,6 @@ impl NamedWatcher {
     }
 }
 
-/// A member that is too old to know everything about its named watchers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutdatedMember {
-    pub member: String,
-    /// The first release that has what the member lacks.
-    pub before: String,
-}
-
 /// The named watchers of all members. Each name counts once.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NamedWatchers {
@@ -175,13 +162,9 @@ pub struct NamedWatchers {
     /// Up to `limit` of them, by state and name. In each state, the holders of locks come first.
     pub watchers: Vec<NamedWatcher>,
     /// Up to `limit` of those that have been stopped. They are not counted.
-    #[serde(default)]
     pub stopped: Vec<NamedWatcher>,
-    /// Only clients of 0.9.0 read this, and they warn if it is `None`.
-    pub outdated: Option<Vec<OutdatedMember>>,
-    /// The members that have not responded, and may have watchers that are not listed. `None` from a
-    /// member of 0.9.0, which lists none of their watchers.
-    pub unknown_members: Option<Vec<String>>,
+    /// The members that have not responded, and may have watchers that are not listed.
+    pub unknown_members: Vec<String>,
     /// The time since a member has last restarted, if that was within three minutes.
     pub restarted_seconds: Option<f64>,
 }

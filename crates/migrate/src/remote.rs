@@ -262,11 +262,8 @@ impl contract::Cluster for Remote<'_> {
     }
 
     async fn raise_revision(&self, revision: i64) -> Result<Option<i64>, Error> {
-        match self.cluster.try_call(RaiseRevisionRequest { revision }).await {
-            // A leader of 0.9.0 does not know the release of a member that is down.
-            Err(error) if error.code() == Some(Code::FailedPrecondition) => Ok(None),
-            response => Ok(unless(Code::Unimplemented, response)?.map(|it| it.previous_revision)),
-        }
+        let response = self.cluster.try_call(RaiseRevisionRequest { revision }).await;
+        Ok(unless(Code::Unimplemented, response)?.map(|it| it.previous_revision))
     }
 
     async fn open_trial(&self) -> Result<Option<i64>, Error> {
@@ -275,8 +272,7 @@ impl contract::Cluster for Remote<'_> {
         }
         let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
         let request = ListTrialsRequest { key, range_end, ended_after: i64::MAX };
-        let listing = unless(Code::Unimplemented, self.cluster.call(request).await)?;
-        Ok(listing.and_then(|listing| listing.open.first().map(|trial| trial.revision)))
+        Ok(self.cluster.call(request).await?.open.first().map(|trial| trial.revision))
     }
 
     async fn compact(&self, revision: i64) -> Result<(), Error> {

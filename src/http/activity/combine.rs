@@ -145,8 +145,7 @@ fn named_watchers(
     let seconds_left = responses.iter().map(|(_, part)| part.restart_seconds_left).max();
     let uptime = |left: u64| RETENTION.as_secs().saturating_sub(left) as f64;
     NamedWatchers {
-        outdated: Some(Vec::new()), // clients of 0.9.0 take its absence for an older server
-        unknown_members: Some(unknown_members),
+        unknown_members,
         restarted_seconds: seconds_left.filter(|left| *left > 0).map(uptime),
         ..named::combine(requests, limit, wait)
     }

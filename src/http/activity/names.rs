@@ -84,14 +84,10 @@ async fn follow(api: Arc<ApiContext>, id: MemberId) {
         let after = known.take().map_or_default(|version| format!("?after={version}"));
         let (target, limit) = (format!("{NAMES_PATH}{after}"), POLL_TIME + peers::TIMEOUT);
         let mut pause = RETRY_DELAY;
-        match peers::fetch::<NameList>(&api, &client, &member, &target, limit).await {
-            Ok(list) => {
-                known = Some(list.version);
-                pause = PAUSE + PAUSE_PER_NAME * list.count() as u32;
-                names.set_peer(id, list);
-            }
-            Err(PartError::Unsupported) => names.set_unlisted(id),
-            Err(_) => {}
+        if let Ok(list) = peers::fetch::<NameList>(&api, &client, &member, &target, limit).await {
+            known = Some(list.version);
+            pause = PAUSE + PAUSE_PER_NAME * list.count() as u32;
+            names.set_peer(id, list);
         }
         sleep(pause).await;
     }

@@ -27,8 +27,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(3);
 pub enum PartError {
     #[error("no response within {TIMEOUT:?}")]
     Timeout,
-    #[error("it is starting, or runs a release without this report")]
-    Unsupported,
+    #[error("it is starting")]
+    Starting,
     #[error("it is shutting down")]
     Stopped,
     #[error(transparent)]
@@ -69,7 +69,7 @@ async fn send(
         let request = request.body(Full::default()).map_err(failed)?;
         error = match client.send(&address, request, None).await {
             Ok(response) if response.status() == StatusCode::OK => return Ok(response.into_body()),
-            Ok(response) if response.status() == StatusCode::NOT_FOUND => PartError::Unsupported,
+            Ok(response) if response.status() == StatusCode::NOT_FOUND => PartError::Starting,
             Ok(response) => {
                 let text = String::from_utf8_lossy(response.body());
                 failed(text.trim().chars().take(200).collect::<String>())

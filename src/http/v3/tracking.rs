@@ -50,7 +50,6 @@ impl RpcHandlers {
                 bytes_max: kept.bytes_max as i64,
                 enabled: state.kept().is_some(),
                 discards_from_largest: kept.discards_from_largest,
-                can_discard_from_largest: true,
                 set_aside_directories: set_aside,
                 purged_keys: purges.map(|purge| Bytes::copy_from_slice(&purge.key)).collect(),
             };

@@ -86,9 +86,6 @@ pub struct MemberWatchers {
     pub processes: Vec<u64>,
     /// The requests of named watchers.
     pub named: Vec<NamedRequest>,
-    /// Always true in a report. A member of 0.9.0 takes a peer without it for an older one.
-    #[serde(skip_deserializing)]
-    pub has_named_processes: bool,
 }
 
 /// A watcher that may continue an [`Absence`].
@@ -170,7 +167,6 @@ pub fn report(
         is_incomplete: table.is_incomplete(now),
         restart_seconds_left: table.restart_remainder(now).as_secs_f64().ceil() as u64,
         named: named_requests(&named, &mut changes, now)?,
-        has_named_processes: true,
         ..MemberWatchers::default()
     };
     let mut listed = Vec::new();

@@ -86,14 +86,14 @@ impl NameList {
     }
 }
 
-/// A list with the time at which it was current. Without a list, the time since when it is unknown.
-type Dated = (Instant, Option<Arc<NameList>>);
+/// A list with the time at which it was current.
+type Dated = (Instant, Arc<NameList>);
 
 /// The last lists of the members.
 #[derive(Debug)]
 pub struct RememberedNames {
     started: Instant,
-    own: Mutex<Option<(Instant, Arc<NameList>)>>,
+    own: Mutex<Option<Dated>>,
     peers: Mutex<BTreeMap<MemberId, Dated>>,
 }
 
@@ -149,15 +149,7 @@ impl RememberedNames {
     /// Records a peer's current list.
     pub fn set_peer(&self, member: MemberId, list: NameList) {
         let mut peers = lock(&self.peers);
-        peers.insert(member, (Instant::now(), Some(Arc::new(list))));
-    }
-
-    /// Records that a peer responds without a list. One that is starting keeps its earlier list.
-    pub fn set_unlisted(&self, member: MemberId) {
-        let mut peers = lock(&self.peers);
-        if peers.get(&member).is_none_or(|(_, list)| list.is_none()) {
-            peers.insert(member, (Instant::now(), None));
-        }
+        peers.insert(member, (Instant::now(), Arc::new(list)));
     }
 
     /// Forgets the lists that have no watcher left that counts.
@@ -173,11 +165,13 @@ impl RememberedNames {
     /// Returns the watchers of `keys` that still count on a peer which does not respond. `None` if it may
     /// have others.
     pub fn of_peer(&self, member: MemberId, keys: &KeyRange) -> Option<Vec<NamedRequest>> {
-        let (since, list) = lock(&self.peers).get(&member).cloned().unwrap_or((self.started, None));
-        match list.filter(|list| !list.is_incomplete) {
-            Some(list) => Some(select(&list, since, keys)),
-            None => (since.elapsed() >= RESPONSE_ABSENCE_MAX).then(Vec::new),
-        }
+        let last = lock(&self.peers).get(&member).cloned();
+        let unknown_since = match last {
+            Some((since, list)) if !list.is_incomplete => return Some(select(&list, since, keys)),
+            Some((since, _)) => since,
+            None => self.started,
+        };
+        (unknown_since.elapsed() >= RESPONSE_ABSENCE_MAX).then(Vec::new)
     }
 }
 

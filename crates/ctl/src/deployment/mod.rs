@@ -213,7 +213,7 @@ impl<C: Change> Executor<'_, C> {
         let target = parameters.into_iter().flatten().collect::<Vec<_>>().join("&");
         let defects = |report: &Report| {
             let is_behind = query.is_some_and(|query| report.revision < query.revision);
-            (is_behind, report.missing_members().len(), report.unknown_members().len())
+            (is_behind, report.missing_members().len(), report.named.unknown_members.len())
         };
         self.client.get_best(&target, defects).await
     }

@@ -20,7 +20,7 @@ use callboard_client::{
 use crate::keys::{
     cursor::Cursor,
     extension::call_extension,
-    folders::{self, list_of_keys},
+    folders::list_of_keys,
     history::{HistoryTarget, explain, is_compacted},
     kept::Differences,
     transactions::{OPERATIONS_MAX, read_keys},
@@ -75,8 +75,8 @@ pub struct RevisionDiff<'a> {
     purge_revision: i64,
     /// The keys so far that were left out, because a value was purged or discarded.
     pub unknown_keys: Vec<Bytes>,
-    /// The keys that [`Self::expiring_keys`] counts, if the member names them.
-    expiring_names: Vec<Bytes>,
+    /// The keys so far that the kept versions could not compare, because of a lease or TTL.
+    pub expiring_keys: Vec<Bytes>,
     /// The number of keys so far that have a lease at the first revision and are permanent at the
     /// second, whether or not their values differ.
     pub leased_only_before: u64,
@@ -104,7 +104,7 @@ impl<'a> RevisionDiff<'a> {
             skips_unknown: false,
             purge_revision: i64::MAX,
             unknown_keys: Vec::new(),
-            expiring_names: Vec::new(),
+            expiring_keys: Vec::new(),
             leased_only_before: 0,
         }
     }
@@ -125,12 +125,6 @@ impl<'a> RevisionDiff<'a> {
     /// that expire.
     pub fn has_used_versions(&self) -> bool {
         self.kept.is_some()
-    }
-
-    /// Returns the number of keys so far that the kept versions could not compare, because of a
-    /// lease or TTL.
-    pub fn expiring_keys(&self) -> u64 {
-        self.kept.as_ref().map_or(0, |kept| kept.expiring)
     }
 
     /// Returns the revision from which it is known which keys the folder had, if that is too late.
@@ -177,12 +171,8 @@ impl<'a> RevisionDiff<'a> {
         if !self.unknown_keys.is_empty() && !self.skips_unknown {
             return partly_known(format!("the earlier values of {unknown} have been erased"));
         }
-        if let count @ 1.. = self.expiring_keys() {
-            let keys = if self.expiring_names.is_empty() {
-                folders::number_of_keys(count)
-            } else {
-                list_of_keys(&self.expiring_names)
-            };
+        if !self.expiring_keys.is_empty() {
+            let keys = list_of_keys(&self.expiring_keys);
             let cause = "because keys with a lease or TTL have no versions";
             if !self.skips_unknown {
                 return partly_known(format!("the earlier state of {keys} is unknown, {cause}"));
@@ -201,7 +191,7 @@ impl<'a> RevisionDiff<'a> {
                 "warning: some keys have no versions before revision {revision}, and are left out"
             ));
         }
-        self.unknown_keys.append(&mut self.expiring_names);
+        self.unknown_keys.append(&mut self.expiring_keys);
         Ok(())
     }
 
@@ -226,7 +216,7 @@ impl<'a> RevisionDiff<'a> {
         };
         let Some(mut page) = kept.next(self.context).await? else { return Ok(None) };
         self.unknown_keys.append(&mut page.unknown_keys);
-        self.expiring_names.append(&mut page.expiring_keys);
+        self.expiring_keys.append(&mut page.expiring_keys);
         Ok(Some(page.differences.into_iter().map(ChangedKey::of_kept).collect()))
     }
 

@@ -1,4 +1,4 @@
-//! Calls the RPCs that etcd or the previous release lacks.
+//! Calls the RPCs that etcd lacks.
 
 use callboard_client::{
     context::Context,

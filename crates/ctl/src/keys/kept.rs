@@ -104,9 +104,6 @@ pub async fn was_absent(
 pub struct Differences {
     request: DifferencesRequest,
     is_finished: bool,
-    /// The number of keys so far that were left out, because they may have had a lease or TTL at a
-    /// compacted revision.
-    pub expiring: u64,
     /// If not 0, keys without versions may have changed until this revision.
     pub complete_from: i64,
 }
@@ -118,12 +115,7 @@ impl Differences {
         request: DifferencesRequest,
     ) -> Result<Option<Differences>, CommandError> {
         let is_tracked = changes(context, &request.key, request.prefix, 1).await?.is_tracked;
-        Ok(is_tracked.then_some(Differences {
-            request,
-            is_finished: false,
-            expiring: 0,
-            complete_from: 0,
-        }))
+        Ok(is_tracked.then_some(Differences { request, is_finished: false, complete_from: 0 }))
     }
 
     /// Returns both revisions, which are known after the first page.
@@ -147,7 +139,6 @@ impl Differences {
         }
         self.is_finished = page.next.is_empty();
         self.request.after = page.next.clone();
-        self.expiring += page.expiring as u64;
         self.complete_from = self.complete_from.max(page.complete_from);
         Ok(Some(page))
     }

@@ -102,7 +102,8 @@ impl Reversal {
         );
         reversal.add(differences, target.is_folder, [now, then], &at);
         reversal.is_incomplete = comparison.complete_from().is_some();
-        reversal.is_partial = reversal.expiring + reversal.locks + comparison.expiring_keys() > 0
+        reversal.is_partial = reversal.expiring + reversal.locks > 0
+            || !comparison.expiring_keys.is_empty()
             || !comparison.unknown_keys.is_empty();
         Ok(Reversal { unknown_keys: comparison.unknown_keys, ..reversal })
     }

@@ -113,8 +113,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                     "cannot switch: the revision of {target} is {gap} lower than that of {source}, \
                      so watches would miss changes\n\
                      etcd cannot skip revisions: restore it from `callboard snapshot save` of \
-                     {source}, and then run this command again\n\
-                     if it is a Callboard cluster, start all of its members instead"
+                     {source}, and then run this command again"
                 )));
             }
             self.host.note(format!("raising the revision of {target} with {gap} empty writes"));

@@ -37,8 +37,6 @@ pub struct Sighting<'a> {
     pub earlier_presence: Option<(Duration, Duration)>,
     /// How and when the request has ended, if it has.
     pub ended: Option<(AbsenceKind, Duration)>,
-    /// The client's longest recent pause, if it polls periodically.
-    pub pause: Option<Duration>,
 }
 
 /// One request of a named watcher, and what it says about the change in question.
@@ -101,7 +99,6 @@ impl NamedRequest {
             had_applied: has_seen && is_pending && (has_failed || confirmation.rejection.is_none()),
             is_busy: is_running && process.is_some_and(|process| process.is_busy),
             failed_checks: process.map_or(0, |process| process.failed_checks),
-            pause_seconds: sighting.pause.map(|pause| pause.as_secs_f64()),
             ..NamedWatcher::default()
         };
         if has_failed && is_pending {

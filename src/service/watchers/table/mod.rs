@@ -20,7 +20,7 @@ use std::{
 
 use callboard_common::{
     activity::{REGISTER_AGENT, TOP_AGENT},
-    named_watchers::{ABSENCE_MAX, AbsenceKind, NamedWatchers, RESPONSE_ABSENCE_MAX},
+    named_watchers::{AbsenceKind, NamedWatchers, RESPONSE_ABSENCE_MAX},
 };
 use smallvec::SmallVec;
 use tokio::{sync::watch, time::Instant};
@@ -109,8 +109,6 @@ pub struct Watcher {
     pub present_since: Instant,
     /// The beginning and the end of the previous such period.
     pub earlier_presence: Option<(Instant, Instant)>,
-    /// The longest of its recent pauses of at least [`ABSENCE_MAX`], and the end of the last one.
-    pauses: Option<(Duration, Instant)>,
     /// The time for which its earlier polls were open.
     pub earlier_polls: OpenTime,
     /// When this request began.
@@ -173,13 +171,6 @@ impl Watcher {
             .map(|at| self.started.max(*at))
     }
 
-    /// Returns the [`Self::pauses`] of the next poll, which begins `now` after `gap`.
-    fn pauses_after(&self, gap: Duration, now: Instant) -> Option<(Duration, Instant)> {
-        let recent = self.pauses.filter(|(_, returned)| now - *returned < RETENTION);
-        let longest = recent.map_or(gap, |(longest, _)| longest.max(gap));
-        if gap >= ABSENCE_MAX { Some((longest, now)) } else { recent }
-    }
-
     fn furthest(&self, position: fn(&Progress) -> Revision) -> Revision {
         let shared = lock(&self.shared).as_deref().map(position);
         position(&self.progress).max(shared.unwrap_or_default())
@@ -221,14 +212,6 @@ impl Entry {
             || watcher.confirmation.as_deref().is_some_and(is_acting)
     }
 
-    /// Returns how long the client will probably pause after its response. One that has recently
-    /// returned from a long pause is taken to poll periodically.
-    pub fn expected_pause(&self) -> Option<Duration> {
-        let watcher = &self.watcher;
-        let (ended, (pause, returned)) = self.ended.zip(watcher.pauses)?;
-        (self.has_response && ended - returned < RETENTION).then_some(pause)
-    }
-
     /// Describes the request, if it has a name.
     pub fn sighting(&self, now: Instant) -> Option<Sighting<'_>> {
         let watcher = &self.watcher;
@@ -242,7 +225,6 @@ impl Entry {
             present_since: now - watcher.present_since,
             earlier_presence: watcher.earlier_presence.map(|(from, to)| (now - from, now - to)),
             ended: self.ended.map(|ended| (kind, now - ended)),
-            pause: self.expected_pause(),
         })
     }
 }
@@ -400,7 +382,6 @@ impl WatcherTable {
             created: now,
             present_since: now,
             earlier_presence: None,
-            pauses: None,
             earlier_polls: OpenTime::none(now),
             started: now,
             start: after.unwrap_or(start),
@@ -419,7 +400,6 @@ impl WatcherTable {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
                 is_repeated = previous.rejection() == watcher.rejection();
                 watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
-                watcher.pauses = previous.pauses_after(now - ended.unwrap_or(now), now);
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
                 if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {

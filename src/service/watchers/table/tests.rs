@@ -58,36 +58,6 @@ fn a_poll_ends_when_its_client_closes_the_connection() {
 }
 
 #[test]
-fn the_longest_recent_pause_of_a_poller_is_expected_after_a_response() {
-    for (pauses, has_response, expected) in
-        [([24.5, 0.0], true, Some(24)), ([24.5, 11.0], true, Some(24)), ([24.5, 0.0], false, None)]
-    {
-        let table = Arc::new(WatcherTable::new(32 << 20));
-        poll(&table, "/a", 5).complete();
-        for pause in pauses {
-            for entry in lock(&table.entries).by_id.values_mut() {
-                entry.ended = Some(Instant::now() - Duration::from_secs_f64(pause));
-            }
-            poll(&table, "/a", 5).complete();
-        }
-        let mut last = poll(&table, "/a", 5);
-        if has_response {
-            last.complete();
-        }
-        let closed = Arc::clone(&last.watcher().unwrap().half_closed);
-        drop(last);
-        closed.set(Instant::now()).unwrap(); // as curl does after each response
-        let mut seconds = Vec::new();
-        table.for_each(|entry| {
-            seconds.push(entry.expected_pause().map(|pause| pause.as_secs()));
-            let much_later = Entry { ended: Some(Instant::now() + RETENTION), ..entry.clone() };
-            assert_eq!(much_later.expected_pause(), None);
-        });
-        assert_eq!(seconds, [expected], "{pauses:?} s, {has_response}");
-    }
-}
-
-#[test]
 fn memory_is_bounded_and_the_loss_is_reported() {
     let table = Arc::new(WatcherTable::new(32 << 20));
     assert!(!table.is_incomplete(Instant::now()));

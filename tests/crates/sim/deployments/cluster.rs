@@ -249,7 +249,6 @@ impl Cluster {
                 present_since: self.now.saturating_sub(call.started),
                 earlier_presence: None,
                 ended: ago.map(|ago| (kind, ago)),
-                pause: None,
             };
             let mut request = NamedRequest::new(sighting, call.revision >= changed, is_affected);
             if !waited.is_zero() && ago.is_some_and(|ago| ago >= waited) {

@@ -103,12 +103,6 @@ impl Report {
     pub fn missing_members(&self) -> Vec<Unavailable> {
         self.unavailable.iter().filter(|member| !member.has_restarted()).cloned().collect()
     }
-
-    /// Returns the members that may have watchers which the report lacks.
-    pub fn unknown_members(&self) -> Vec<String> {
-        let missing = || self.missing_members().into_iter().map(|it| it.member).collect();
-        self.named.unknown_members.clone().unwrap_or_else(missing)
-    }
 }
 
 /// What a plan would write.

@@ -172,7 +172,7 @@ impl Roster {
             self.stopped.remove(&identity(watcher));
             self.awaited.insert(identity(watcher), awaited);
         }
-        self.is_complete |= report.unknown_members().is_empty() && !self.awaited.is_empty();
+        self.is_complete |= report.named.unknown_members.is_empty() && !self.awaited.is_empty();
     }
 
     /// Judges the last report that was observed.
@@ -193,7 +193,7 @@ impl Roster {
             _ => Standing::Unconfirmed,
         };
         let is_all = applied_by == AppliedBy::All;
-        let may_lack_some = now < self.vacant_until || !report.unknown_members().is_empty();
+        let may_lack_some = now < self.vacant_until || !report.named.unknown_members.is_empty();
         let counts =
             |id, it: &Awaited| is_all || it.has_applied || (bakes && self.confirmed.contains(id));
         let awaited = self.awaited.iter().filter(|(id, awaited)| counts(*id, awaited));

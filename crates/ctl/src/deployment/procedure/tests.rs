@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use callboard_common::{
     activity::Unavailable,
-    named_watchers::{AbsenceKind, LockState, NamedWatcher, NamedWatchers, Verdict},
+    named_watchers::{AbsenceKind, LockState, NamedWatcher, Verdict},
 };
 
 use super::*;
@@ -26,14 +26,13 @@ type Reports<'a> = &'a [(u64, &'a str, &'static str)];
 /// Parses words such as `web=pending,closed:3`. `-n2` is a member that does not respond, and `?n2` one
 /// whose watchers are also unknown.
 fn parse(text: &str) -> Report {
-    let named = NamedWatchers { unknown_members: Some(Vec::new()), ..NamedWatchers::default() };
-    let mut report = Report { revision: 9, named, unavailable: Vec::new() };
+    let mut report = Report { revision: 9, ..Report::default() };
     for word in text.split_whitespace() {
         let named = &mut report.named;
         let Some((name, facts)) = word.split_once('=') else {
             let (member, error) = (word[1..].to_owned(), "no response".to_owned());
             let unknown = word.starts_with('?').then(|| member.clone());
-            named.unknown_members.get_or_insert_default().extend(unknown);
+            named.unknown_members.extend(unknown);
             report.unavailable.push(Unavailable { member, error });
             continue;
         };

@@ -66,7 +66,7 @@ pub fn gaps(report: &Report) -> Vec<String> {
 
 /// Says whom the timeout is stopped for, once that is worth saying.
 pub fn long_absences(report: &Report) -> Option<String> {
-    if let members @ [_, ..] = &report.unknown_members()[..] {
+    if let members @ [_, ..] = &report.named.unknown_members[..] {
         let members = one_line(&members.join(", "));
         return Some(format!("waiting for {members}, whose watchers are unknown"));
     }
