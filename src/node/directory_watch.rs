@@ -69,7 +69,8 @@ fn watch(disk: &PinnedDisk, wal: &Path, published: &PublishedState, raft_node: &
             tracing::error!(
                 path = %path.display(),
                 "a directory of this member was deleted, moved or mounted over; rejecting writes. \
-                 Put it back, or run `callboard snapshot save` before you stop this member"
+                 Put it back, or run `callboard snapshot save FILE --consistency=s` before you \
+                 stop this member"
             );
             detached_at = Instant::now();
         }

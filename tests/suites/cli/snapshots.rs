@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::FileTypeExt as _, process::Command, thread};
 
 use test_support::{http::Request, server::Server};
 
-use crate::harness::{command, run};
+use crate::harness::{command, run, run_as_etcdctl, run_line, start_cluster, succeed};
 
 #[test]
 fn a_snapshot_restores_a_multi_member_cluster() {
@@ -146,4 +146,20 @@ fn a_corrupt_member_is_saved_only_on_request() {
     assert_eq!(run(&server, &["snapshot", "save", "a.db"]).status, 1);
     assert!(!server.dir().join("a.db").exists());
     assert_eq!(run(&server, &["snapshot", "save", "a.db", "--allow-corrupt"]).status, 0);
+    assert_eq!(run_line(&server, "snapshot save a.db --consistency=s").status, 1);
+    assert_eq!(run_line(&server, "snapshot save a.db --allow-corrupt --consistency=l").status, 128);
+}
+
+#[test]
+fn a_member_without_a_quorum_is_saved_only_on_request() {
+    let [survivor, mut other] = start_cluster(&[]);
+    succeed(&survivor, "put /app/port 80");
+    other.kill();
+    let rejected = run_line(&survivor, "snapshot save a.db --command-timeout=500ms");
+    assert!(rejected.status == 1 && rejected.stderr.contains("--consistency=s"), "{rejected:?}");
+    assert!(["a.db", "a.db.part"].iter().all(|name| !survivor.dir().join(name).exists()));
+    for flag in ["--consistency=s", "--allow-corrupt"] {
+        succeed(&survivor, &format!("snapshot save a.db {flag}"));
+    }
+    assert_eq!(run_as_etcdctl(&survivor, &["snapshot", "save", "a.db"]).status, 0);
 }

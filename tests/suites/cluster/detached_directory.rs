@@ -73,7 +73,8 @@ fn last_member_keeps_the_data_for_a_snapshot() {
     last.wait_for_log("lost leader");
     assert!(has(last, "/k"));
     let file = last.data_dir().with_extension("db");
-    assert!(command(last, &["snapshot", "save", file.to_str().unwrap()]).status.success());
+    let save = ["snapshot", "save", file.to_str().unwrap(), "--consistency=s"];
+    assert!(command(last, &save).status.success());
 }
 
 #[test]

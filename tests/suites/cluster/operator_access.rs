@@ -100,12 +100,11 @@ impl SecureCluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Runs the commands that need only the member itself.
-    fn inspect(&self, n: usize) {
+    /// Reads the status of a member, and saves its snapshot with this consistency.
+    fn inspect(&self, n: usize, consistency: &str) {
         for login in LOGINS {
-            for command in ["endpoint status", "snapshot save saved.db"] {
-                self.run(n, login, command);
-            }
+            self.run(n, login, "endpoint status");
+            self.run(n, login, &format!("snapshot save saved.db --consistency={consistency}"));
         }
     }
 
@@ -198,7 +197,7 @@ fn root_can_replace_a_corrupt_member() {
         cluster.wait_for_probe(n, "/health?exclude=CORRUPT&serializable=true", status);
         cluster.wait_for_probe(n, "/livez", 200);
     }
-    cluster.inspect(0);
+    cluster.inspect(0, "l");
     assert!(cluster.accepts(1, &cluster.token(0, "app").unwrap()), "every user can log in");
     let remove = Request::new("DELETE", &format!("/v2/members/{id:x}"));
     let removed = cluster.members.client(0).send(&remove.header("Authorization", BASIC));
@@ -207,7 +206,7 @@ fn root_can_replace_a_corrupt_member() {
 
     let learner = cluster.join(&[0, 1], "--learner");
     cluster.wait_for_probe(learner, "/readyz?exclude=non_learner", 200);
-    cluster.inspect(learner);
+    cluster.inspect(learner, "l");
     let promote = format!("member promote {:x}", cluster.id(learner));
     let promoted = || cluster.try_run(0, Login::Password, &promote).status.success().then_some(());
     poll(SETTLE, promoted).expect("the learner is promoted");
@@ -235,7 +234,7 @@ fn root_can_log_in_without_a_quorum() {
     let mut cluster = SecureCluster::start(3, &[]);
     cluster.members[1].kill();
     cluster.members[2].kill();
-    cluster.inspect(0);
+    cluster.inspect(0, "s");
     let read = cluster.run(0, Login::Password, "get /k --consistency=s --print-value-only");
     assert_eq!(read.trim(), "v");
     assert_eq!(cluster.token(0, "app"), None, "other users need the log");

@@ -241,6 +241,13 @@ fn an_option_lets_etcds_clients_start_against_a_replica_that_is_cut_off() {
     let mut late = watch(&grpc, &metadata);
     assert!(late.is_silent_for(Duration::from_secs(4)), "it outlasts three election timeouts");
     run(&cluster, 0, "--user=web:pw put /app/a 1");
+    // Neither does a backup, which takes the endpoint that is current.
+    let file = cluster[0].dir().join("saved.db").display().to_string();
+    let save = ["--user=root:pw", "snapshot", "save", &file];
+    let alone = cluster.command(&[r], &[&save[..], &["--command-timeout=500ms"]].concat());
+    assert_eq!(alone.status.code(), Some(1), "{alone:?}");
+    assert!(cluster.command(&[r, strict, 0], &save).status.success());
+    assert_eq!(run(&cluster, 0, &format!("snapshot status {file}")).split(", ").nth(1), Some("3"));
     cluster.links.heal();
     assert_eq!([&mut early, &mut late].map(|call| revisions_until(call, 3)), [[3], [3]]);
 }
@@ -394,7 +401,7 @@ fn a_replica_survives_a_restore_and_gives_up_the_discarded_writes() {
     let mut cluster = Cluster::start(1, &[]);
     let r = cluster.start_replica(0, &[]);
     let file = cluster[0].dir().join("saved.db").display().to_string();
-    run(&cluster, 0, &format!("snapshot save {file}"));
+    run(&cluster, r, &format!("snapshot save {file}"));
     run(&cluster, r, "put /app/a old");
     run(&cluster, r, "put /app/discarded 1");
     cluster.wipe(0);

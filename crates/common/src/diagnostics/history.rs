@@ -134,6 +134,9 @@ mod tests {
         );
         let steps: Vec<&str> =
             problems.iter().flat_map(|it| &it.steps).map(|it| &*it.command).collect();
-        assert_eq!(steps, ["callboard snapshot save 3.db", "systemctl restart callboard"]);
+        assert_eq!(
+            steps,
+            ["callboard snapshot save 3.db --consistency=s", "systemctl restart callboard"]
+        );
     }
 }

@@ -25,7 +25,8 @@ pub fn check(state: &ClusterState) -> Vec<Problem> {
          troubleshooting.md",
     );
     for (SeparateStore { endpoint, .. }, number) in state.separate_stores.iter().zip(1..) {
-        problem = problem.client(format!("--endpoints {endpoint} snapshot save store-{number}.db"));
+        let save = format!("snapshot save store-{number}.db --consistency=s");
+        problem = problem.client(format!("--endpoints {endpoint} {save}"));
     }
     vec![problem]
 }

@@ -28,12 +28,14 @@ pub(super) fn add_member(name: &str) -> String {
 }
 
 impl Problem {
-    /// Adds the command that saves a member's snapshot. A host from `setup` has no credentials for it.
+    /// Adds the command that saves a member's own copy, which needs no quorum. A host from `setup`
+    /// has no credentials for it.
     pub(super) fn save_snapshot(self, member: &MemberState, file: &str) -> Problem {
+        let save = format!("snapshot save {file} --consistency=s");
         if member.is_from_setup() {
-            self.client(format!("--endpoints {} snapshot save {file}", member.endpoint()))
+            self.client(format!("--endpoints {} {save}", member.endpoint()))
         } else {
-            self.on([member], format!("callboard snapshot save {file}"))
+            self.on([member], format!("callboard {save}"))
         }
     }
 

@@ -10,6 +10,7 @@ pub mod metrics_client;
 mod probe;
 mod reports;
 mod separate_stores;
+pub mod snapshot_source;
 
 pub use metrics_client::MetricsClient;
 pub use probe::{Scope, measure_changes, probe_cluster, read_metrics};

@@ -16,13 +16,10 @@ use std::{
 use callboard_client::{
     context::Context,
     error::{CommandError, ExitStatus, go_cause},
-    input::arguments::exactly,
+    input::arguments::{exactly, is_serializable},
     local_data::{RestoreRequest, SnapshotStatus},
     output::{Report, Table, Text},
-    rpc::{
-        api::etcdserverpb::{SnapshotRequest, StatusRequest},
-        client::Client,
-    },
+    rpc::{api::etcdserverpb::SnapshotRequest, client::Client},
     system::atomic_file,
 };
 use callboard_common::sizes::format_size;
@@ -31,11 +28,14 @@ use futures_util::stream;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
+use crate::cluster::snapshot_source;
+
 /// Save, inspect and restore snapshots
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard snapshot save backup.db
   callboard snapshot save - | gzip > backup.db.gz
+  callboard snapshot save rescue.db --consistency=s --endpoints 10.0.0.1:2379
   callboard snapshot status backup.db --write-out=table
   callboard snapshot restore backup.db --data-dir /var/lib/callboard")]
 pub struct SnapshotArgs {
@@ -45,16 +45,9 @@ pub struct SnapshotArgs {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Save a snapshot of one endpoint to a file
+    /// Save a snapshot of a member that is current
     #[command(override_usage = "callboard snapshot save [OPTIONS] <FILE>")]
-    Save {
-        /// The file or pipe to write, or - for standard output
-        #[arg(value_name = "FILE")]
-        files: Vec<PathBuf>,
-        /// Save the data of a member that has a CORRUPT alarm, for analysis
-        #[arg(long)]
-        allow_corrupt: bool,
-    },
+    Save(SaveArgs),
     /// Show information about a snapshot file
     #[command(override_usage = "callboard snapshot status [OPTIONS] <FILE>")]
     Status {
@@ -65,6 +58,20 @@ enum SnapshotCommand {
     /// Restore a snapshot into a data directory for a new cluster
     #[command(override_usage = "callboard snapshot restore [OPTIONS] <FILE>")]
     Restore(RestoreArgs),
+}
+
+#[derive(clap::Args, Debug)]
+struct SaveArgs {
+    /// The file or pipe to write, or - for standard output
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Linearizable (l) saves every acknowledged write, and needs a quorum. Serializable (s) saves
+    /// the own copy of one endpoint, which may be stale [default: l; as etcdctl: s]
+    #[arg(long, value_name = "l|s")]
+    consistency: Option<String>,
+    /// Save the data of a member that has a CORRUPT alarm, for analysis. Implies --consistency=s
+    #[arg(long)]
+    allow_corrupt: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -112,9 +119,22 @@ struct RestoreArgs {
 
 pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandError> {
     match args.command {
-        SnapshotCommand::Save { files, allow_corrupt } => {
-            let [file] = exactly(files, "snapshot save expects one argument")?;
-            let saved = save(context, context.client().await?, &file, allow_corrupt).await;
+        SnapshotCommand::Save(args) => {
+            let [file] = exactly(args.files, "snapshot save expects one argument")?;
+            let is_own_copy = match &args.consistency {
+                Some(consistency) => is_serializable(consistency)?,
+                // With etcd's tool, the same command rescues a member that has no quorum.
+                None => args.allow_corrupt || context.global.is_etcdctl,
+            };
+            if args.allow_corrupt && !is_own_copy {
+                return Err(CommandError::arguments("--allow-corrupt requires --consistency=s"));
+            }
+            let client = context.client().await?;
+            let saved = if is_own_copy {
+                save_own_copy(context, client, &file, args.allow_corrupt).await
+            } else {
+                save_current(context, client, &file).await
+            };
             saved.map_err(|error| error.with_etcdctl_status(ExitStatus::Interrupted))
         }
         SnapshotCommand::Status { files } => {
@@ -138,8 +158,17 @@ fn check_exists(operation: &str, path: &Path) -> Result<(), CommandError> {
     Err(CommandError { explanation, ..CommandError::failure(message) })
 }
 
-/// Downloads a snapshot to a file, a pipe or standard output.
-async fn save(
+/// Saves a snapshot with every write that was acknowledged before the command began.
+async fn save_current(context: &Context, client: &Client, path: &Path) -> Result<(), CommandError> {
+    let member = snapshot_source::current_member(client, context.global.command_timeout()).await?;
+    if client.endpoints().len() > 1 {
+        context.note(format_args!("saving a snapshot of {}", member.current_endpoint()));
+    }
+    save(context, &member, path).await
+}
+
+/// Saves whatever the only endpoint has.
+async fn save_own_copy(
     context: &Context,
     client: &Client,
     path: &Path,
@@ -150,16 +179,16 @@ async fn save(
         let message =
             format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(CommandError::arguments(message)
-            .with_hint("a snapshot is taken from one member; choose it with --endpoints"));
+            .with_hint("choose the member whose copy to save with --endpoints"));
     }
-    let endpoint = client.current_endpoint();
-    if !allows_corrupt && !context.global.is_etcdctl && is_corrupt(context, client, endpoint).await
-    {
-        return Err(CommandError::failure(
-            "this member has a CORRUPT alarm, so its data may be wrong",
-        )
-        .with_hint("save the snapshot from another member, or pass --allow-corrupt"));
+    if !allows_corrupt && !context.global.is_etcdctl {
+        snapshot_source::reject_corrupt(client, context.global.command_timeout()).await?;
     }
+    save(context, client, path).await
+}
+
+/// Downloads a snapshot from the client's only endpoint to a file, a pipe or standard output.
+async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), CommandError> {
     let stream = open_stream(path).map_err(|error| CommandError::io(path.display(), &error))?;
     let is_file = stream.is_none();
     match stream {
@@ -242,16 +271,6 @@ async fn save_file(context: &Context, client: &Client, path: &Path) -> Result<()
     folder
         .and_then(|folder| folder.sync_all())
         .map_err(|error| CommandError::io(path.display(), &error))
-}
-
-/// Whether the member at `endpoint` reports a `CORRUPT` alarm for itself.
-async fn is_corrupt(context: &Context, client: &Client, endpoint: &str) -> bool {
-    let status = client.call_endpoint(endpoint, StatusRequest {}, context.global.command_timeout());
-    status.await.is_ok_and(|status| {
-        let member = status.header.map_or(0, |header| header.member_id);
-        let alarm = format!("memberID:{member} alarm:CORRUPT");
-        status.errors.iter().any(|error| error.trim_end() == alarm)
-    })
 }
 
 fn progress_bar() -> ProgressBar {
