@@ -44,8 +44,6 @@ spec:
         - /var/lib/callboard
         - --name=callboard-0
         - --initial-advertise-peer-urls=https://callboard-0.callboard-members.$(POD_NAMESPACE).svc:2380
-        - --bump-revision=1000000000
-        - --mark-compacted
       env:
         - name: POD_NAMESPACE
           valueFrom: {fieldRef: {fieldPath: metadata.namespace}}

@@ -10,7 +10,11 @@ use callboard_client::{
     saved_contexts::SavedContext,
 };
 
-use super::{local_member, log_entry, snapshot_input};
+use super::{
+    local_member, log_entry,
+    restore::{SharedBumpMissing, choose_bump},
+    snapshot_input,
+};
 use crate::{
     clock,
     config::{InitialMember, Url, have_same_addresses, parse_members},
@@ -56,7 +60,7 @@ impl LocalData for StoredData {
         let is_alone = !request.initial_cluster.contains(',');
         let time = if is_alone { clock::wall_clock() } else { UnixNanos(0) };
         let load = || member_init::load(&*disk, &request.file, time);
-        let loaded = super::memory_check::while_loading(Some(&request.file), load)
+        let mut loaded = super::memory_check::while_loading(Some(&request.file), load)
             .map_err(|error| LocalDataError::read(&request.file, error))?;
         if !request.skip_hash_check {
             let has_checksum = member_init::has_checksum(&*disk, &request.file);
@@ -64,10 +68,14 @@ impl LocalData for StoredData {
                 return Err(LocalDataError::MissingHash);
             }
         }
+        let bump = choose_bump(request.bump_revision, &mut loaded);
+        let (notices, cluster) = (loaded.notice_lines(), new_cluster(request, bump)?);
+        let (count, wal_dir) = (cluster.members.len(), request.wal_dir.as_deref());
+        if count > 1 && bump > 0 && request.bump_revision.is_none() {
+            return Err(LocalDataError::storage(SharedBumpMissing::new(bump, &loaded)));
+        }
         super::memory_check::warn_if_full(&loaded.state);
         callboard_common::file_owner::follow(&request.data_dir);
-        let (notices, cluster) = (loaded.notice_lines(), new_cluster(request)?);
-        let (count, wal_dir) = (cluster.members.len(), request.wal_dir.as_deref());
         let RestoredMember { cluster, member, state, notices: reverts } =
             member_init::restore(&disk, loaded.state, cluster, &request.data_dir, wal_dir)
                 .map_err(|error| match error {
@@ -146,8 +154,8 @@ fn settle(uncommitted: &mut VecDeque<Entry>, record: Record) -> (Vec<Entry>, boo
     (uncommitted.drain(..count).collect(), is_committed)
 }
 
-/// Returns the cluster that a request describes.
-fn new_cluster(request: &RestoreRequest) -> Result<NewCluster<'_>, LocalDataError> {
+/// Returns the cluster that a request describes, whose revision is raised by `bump`.
+fn new_cluster(request: &RestoreRequest, bump: u64) -> Result<NewCluster<'_>, LocalDataError> {
     let initial = parse_members(&request.initial_cluster)
         .map_err(|reason| LocalDataError::InitialCluster(reason.to_string()))?;
     let own = initial.iter().position(|member| member.name == request.name);
@@ -163,7 +171,7 @@ fn new_cluster(request: &RestoreRequest) -> Result<NewCluster<'_>, LocalDataErro
         own,
         token: &request.initial_cluster_token,
         seed: IdSeed::Snapshot,
-        bump_revision: request.bump_revision.map(u64::from),
+        bump_revision: (bump > 0).then_some(bump),
     })
 }
 

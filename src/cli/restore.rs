@@ -16,12 +16,9 @@ use crate::storage::{
     etcd_db::ImportedDatabase,
     member_init::{self, IdSeed, MemberInitError, NewCluster, RestoredMember},
     mvcc::State,
-    salvage,
+    revision_floor, salvage,
 };
 use crate::types::{Index, Revision};
-
-/// The default of `--bump-revision` for Callboard's own data.
-pub(super) const BUMP_DEFAULT: u64 = 1_000_000_000;
 
 /// Restore a snapshot as the first member of a new cluster
 #[derive(clap::Args)]
@@ -48,6 +45,9 @@ pub(super) struct RestoreArgs {
     /// The WAL directory of the member that is read, if it is outside its data directory
     #[arg(long, value_name = "DIR", requires = "limit")]
     source_wal_dir: Option<PathBuf>,
+    /// Accept a file without a checksum, such as a copy of etcd's member/snap/db
+    #[arg(long, conflicts_with = "limit")]
+    skip_hash_check: bool,
     #[command(flatten)]
     member: MemberArgs,
 }
@@ -73,8 +73,8 @@ pub(super) struct MemberArgs {
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// Increase the revision by N and compact the history, so that no revision is reused and
-    /// watchers read their keys again. 0 keeps the revision and the history [default: 1000000000;
-    /// from etcd: 0]
+    /// watchers read their keys again. 0 keeps the revision and the history [default: up to a floor
+    /// that follows from the clock; from etcd: 0]
     #[arg(long, value_name = "N")]
     pub(super) bump_revision: Option<u64>,
     /// Compact the history up to the new revision. Implied by --bump-revision
@@ -87,13 +87,6 @@ pub(super) fn run(args: &RestoreArgs, streams: &mut StdStreams<'_>) -> ToolResul
     args.member.check()?;
     snapshot_input::check(file).map_err(|error| format!("{shown}: {error}"))?;
     let summary = restore(args).map_err(|error| format!("{shown}: {error}"))?;
-    if let Ok(false) = member_init::has_checksum(&RealDisk, file) {
-        streams.print_error(format_args!(
-            "warning: {shown} has no checksum, so corrupt values cannot be detected; this is \
-             expected for a copy of member/snap/db, but the output of `snapshot save` is then \
-             incomplete"
-        ));
-    }
     streams.print(&summary);
     Ok(0)
 }
@@ -103,20 +96,65 @@ fn restore(args: &RestoreArgs) -> Result<String, Box<dyn Error>> {
     let (file, disk): (_, Arc<dyn Disk>) = (&args.file, Arc::new(RealDisk));
     let revision = args.revision.map(Revision).map(ReplayLimit::Revision);
     let limit = revision.or(args.before_index.map(Index).map(ReplayLimit::BeforeIndex));
-    let (loaded, source) = if let Some(limit) = limit {
+    let (mut loaded, source) = if let Some(limit) = limit {
         let load = || salvage::load(&disk, file, args.source_wal_dir.as_deref(), limit);
         (memory_check::while_loading(None, load)?, "a data directory")
     } else {
         let load = || member_init::load(&*disk, file, clock::wall_clock());
         let loaded = memory_check::while_loading(Some(file), load)?;
+        if !args.skip_hash_check && !member_init::has_checksum(&*disk, file)? {
+            return Err(MissingChecksum.into());
+        }
         let source = if loaded.is_from_etcd { "etcd's data" } else { "a snapshot" };
         (loaded, source)
     };
-    // A migration needs the same revisions as in etcd.
-    let default = if loaded.is_from_etcd { 0 } else { BUMP_DEFAULT };
-    let bump = args.member.bump_revision.unwrap_or(default);
+    let bump = choose_bump(args.member.bump_revision, &mut loaded);
     Ok(args.member.restore_alone(loaded, source, bump, &args.dir)?)
 }
+
+/// Returns the amount by which a restore command raises the revision, given its `--bump-revision`.
+/// Adds any notice about that to `loaded`.
+pub(super) fn choose_bump(explicit: Option<u64>, loaded: &mut ImportedDatabase) -> u64 {
+    match explicit {
+        Some(by) => by,
+        // A migration needs the same revisions as in etcd.
+        None if loaded.is_from_etcd => 0,
+        None => {
+            let bump = revision_floor::default_bump(loaded.state.revision, clock::wall_clock());
+            loaded.notices.extend(bump.notice());
+            bump.by
+        }
+    }
+}
+
+/// One of several members would be restored with the default bump, which differs from host to host.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "nothing was restored: all members must raise the revision by the same number, so that they \
+     form one cluster and use no revision again\n\
+     {notices}pass --bump-revision {by} on every host, unless another host is already restored: \
+     then pass the number that it has used"
+)]
+pub(super) struct SharedBumpMissing {
+    by: u64,
+    notices: String,
+}
+
+impl SharedBumpMissing {
+    /// Creates the error, which suggests `by`.
+    pub(super) fn new(by: u64, loaded: &ImportedDatabase) -> SharedBumpMissing {
+        SharedBumpMissing { by, notices: loaded.notice_lines() }
+    }
+}
+
+/// The source ends without a checksum.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the file has no checksum, so corrupt values cannot be detected; output of `snapshot save` is \
+     then incomplete, so use another snapshot; for a copy of etcd's member/snap/db, which never has \
+     one, pass --skip-hash-check"
+)]
+struct MissingChecksum;
 
 /// `--mark-compacted` contradicts `--bump-revision 0`.
 #[derive(Debug, thiserror::Error)]

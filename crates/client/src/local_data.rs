@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    num::NonZeroU64,
     path::{Path, PathBuf},
 };
 
@@ -152,6 +151,6 @@ pub struct RestoreRequest {
     /// Accept a snapshot without a checksum, like a copy of `member/snap/db`.
     pub skip_hash_check: bool,
     /// The amount to bump the revision by. Everything up to the new revision is then compacted.
-    /// `None` keeps the snapshot's revision and history.
-    pub bump_revision: Option<NonZeroU64>,
+    /// 0 keeps the snapshot's revision and history, and `None` selects the default for its origin.
+    pub bump_revision: Option<u64>,
 }

@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use crate::{
     backup_target::UnsupportedScheme,
-    cli::restore::CompactionConflict,
+    cli::restore::{CompactionConflict, SharedBumpMissing},
     storage::{backup::BackupError, member_init::MemberInitError},
     types::ClusterId,
 };
@@ -28,6 +28,8 @@ pub(super) enum CommandError {
     Earlier(String),
     #[error(transparent)]
     Compaction(#[from] CompactionConflict),
+    #[error(transparent)]
+    Bump(#[from] SharedBumpMissing),
     #[error("--{0}: {1}")]
     InvalidFlag(&'static str, String),
     #[error("cannot create a temporary directory in {0}: {1}; choose another with --scratch-dir")]

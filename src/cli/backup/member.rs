@@ -1,11 +1,14 @@
 //! Writes a restored state as the data directory of a member of a new cluster.
 
-use super::{arguments::RestoreArgs, error::CommandError, source::Source};
+use super::{
+    arguments::{RestoreArgs, restore_point},
+    error::CommandError,
+};
 use crate::{
-    cli::restore::BUMP_DEFAULT,
+    cli::restore::{SharedBumpMissing, choose_bump},
     config::{InitialMember, Url, have_same_addresses, parse_members},
     storage::{
-        backup::Restored,
+        backup::{RestorePoint, Restored},
         etcd_db::ImportedDatabase,
         member_init::{IdSeed, RestoredMember},
     },
@@ -39,46 +42,35 @@ pub(super) fn initial_members(args: &RestoreArgs) -> Result<Option<InitialMember
     Ok(Some(InitialMembers { all, own }))
 }
 
-/// Returns the amount by which to raise the revision. The default also passes the revisions of later
-/// clusters with a backup in the same location, because they may come from an earlier restore.
-pub(super) fn bump(
-    args: &RestoreArgs,
-    source: &mut Source,
-    restored: &Restored,
-) -> Result<u64, CommandError> {
-    if let Some(by) = args.member.bump_revision {
-        return Ok(by);
-    }
-    let used = source.revision_of_later_clusters(restored.position)?;
-    let ahead = used.map_or(0, |used| used.0.saturating_sub(restored.state.revision.0));
-    // Rounding leaves a margin, and gives all members the same result while such a cluster runs.
-    let steps = ahead.saturating_add(BUMP_DEFAULT / 2) / BUMP_DEFAULT + 1;
-    Ok(steps.saturating_mul(BUMP_DEFAULT))
-}
-
 /// Writes the data directory. Returns a summary for the user.
 pub(super) fn write_data_dir(
     args: &RestoreArgs,
     members: Option<InitialMembers>,
     restored: Restored,
-    bump: u64,
 ) -> Result<String, CommandError> {
     let dir = args.data_dir.as_ref();
     let dir = dir.ok_or_else(|| CommandError::InvalidFlag("data-dir", "required".into()))?;
     let Restored { state, position, meta, .. } = restored;
+    let mut loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
+    let bump = choose_bump(args.member.bump_revision, &mut loaded);
     let Some(InitialMembers { all, own }) = members else {
-        let loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
         return Ok(args.member.restore_alone(loaded, "a snapshot", bump, dir)?);
     };
     let (count, members) = (all.len(), all.into_iter().map(InitialMember::into_texts).collect());
-    let RestoredMember { cluster, member, state, notices } =
-        args.member.restore(state, members, own, IdSeed::Backup, bump, dir)?;
+    // A position is how a host follows the first one, which it cannot do with a bump of its own.
+    let has_position = matches!(restore_point(&args.point)?, RestorePoint::Position(_));
+    if count > 1 && has_position && args.member.bump_revision.is_none() {
+        return Err(SharedBumpMissing::new(bump, &loaded).into());
+    }
+    let notices = loaded.notice_lines();
+    let RestoredMember { cluster, member, state, notices: reverts } =
+        args.member.restore(loaded.state, members, own, IdSeed::Backup, bump, dir)?;
     Ok(format!(
-        "{notices}restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
+        "{notices}{reverts}restored member {} ({:x}) of the new cluster {cluster:x}, which has {count} members\n\
          it starts at revision {}\n\
          restore the others with --position {position} --bump-revision {bump} and their own \
-         --name, check that they print the same cluster ID, and start them all; in a cluster from \
-         `setup`, then run `callboard setup apply`\n",
+         --name, or they cannot join this member; check that they print the same cluster ID, and \
+         start them all; in a cluster from `setup`, then run `callboard setup apply`\n",
         member.name, member.id, state.revision,
     ))
 }

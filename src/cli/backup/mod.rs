@@ -209,7 +209,6 @@ fn restore_member(
 
     let mut source = source.with_progress();
     let (restored, _, warning) = restore_selected(&mut source, args, streams)?;
-    let bump = member::bump(args, &mut source, &restored)?;
     drop(source); // clears the progress line
     reject_gap(warning.as_ref(), args)?;
     if let Some(Warning { text, after_end, .. }) = warning {
@@ -222,7 +221,7 @@ fn restore_member(
         }
     }
     let found = describe(&restored);
-    let summary = member::write_data_dir(args, members, restored, bump)?;
+    let summary = member::write_data_dir(args, members, restored)?;
     streams.print(&format!("{found}\n{summary}"));
     Ok(0)
 }

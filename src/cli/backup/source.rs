@@ -12,13 +12,13 @@ use crate::{
     backup_target::{BackupKey, Destination, Encryption, Keyring},
     storage::{
         backup::{
-            BackupCatalog, BackupError, BackupTarget, FileName, Listing, LogPosition, RestorePoint,
-            Restored, check_key,
+            BackupCatalog, BackupError, BackupTarget, FileName, Listing, RestorePoint, Restored,
+            check_key,
             restore::{restore, verify_full_backup},
         },
         disk::{Disk, RealDisk},
     },
-    types::{ClusterId, Revision},
+    types::ClusterId,
 };
 
 /// A backup destination, and the backups in it that the command may use.
@@ -103,24 +103,6 @@ impl Source {
         let (files, last_written) = (std::mem::take(&mut catalog.files), catalog.last_written);
         *catalog = BackupCatalog { last_written, ..BackupCatalog::new(files) };
         true
-    }
-
-    /// Returns the highest revision of the other clusters in the location whose backups begin
-    /// after `position` in the selected one. Finds none without permission to list them.
-    pub(super) fn revision_of_later_clusters(
-        &mut self,
-        position: LogPosition,
-    ) -> Result<Option<Revision>, CommandError> {
-        let catalog = self.catalog()?;
-        let Some(own) = catalog.files.iter().rfind(|file| file.position() <= position) else {
-            return Ok(None);
-        };
-        let is_later = |other: &BackupCatalog| {
-            other.files.iter().all(|file| file.cluster != own.cluster && file.time > own.time)
-        };
-        let catalogs = Listing::by_cluster(self.stored.list("", "").unwrap_or_default());
-        let files = catalogs.into_values().filter(is_later).flat_map(|other| other.files);
-        Ok(files.map(|file| file.revision).max())
     }
 
     /// Verifies a full backup against the files that precede it.

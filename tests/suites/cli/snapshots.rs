@@ -13,27 +13,35 @@ fn a_snapshot_restores_a_multi_member_cluster() {
     assert_eq!(run(&server, &["snapshot", "save", "a.db"]).stdout, "Snapshot saved at a.db\n");
     let status = run(&server, &["snapshot", "status", "a.db", "-w", "json"]).stdout;
     assert!(status.contains("\"revision\":2,\"totalKey\":"), "{status}");
-    let cluster = "n1=http://127.0.0.1:1,n2=http://127.0.0.1:2";
-    let restored = ["n1", "n2"].map(|name| {
-        let url = format!("http://127.0.0.1:{}", &name[1..]);
-        let (name, url) =
-            (format!("--name={name}"), format!("--initial-advertise-peer-urls={url}"));
-        let cluster = format!("--initial-cluster={cluster}");
-        let output = run(&server, &["snapshot", "restore", "a.db", &name, &url, &cluster]);
-        assert_eq!(output.status, 0, "{}", output.stderr);
-        let (_, ids) = output.stderr.split_once("cluster ").unwrap();
-        ids.split(' ').next().unwrap().to_owned()
+    let restore = |n: u8, flags: &str| {
+        let member = format!("--name=n{n} --initial-advertise-peer-urls=http://127.0.0.1:{n}");
+        let cluster = "--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:2";
+        format!("snapshot restore a.db {member} {cluster} {flags}")
+    };
+    let word_after = |text: &str, start: &str| {
+        text.split_once(start).unwrap().1.split(' ').next().unwrap().to_owned()
+    };
+    let undecided = run_line(&server, &restore(1, "--data-dir=n1.etcd"));
+    assert!(undecided.status == 1 && !server.dir().join("n1.etcd").exists(), "{undecided:?}");
+    let bump: u64 = word_after(&undecided.stderr, "--bump-revision ").parse().unwrap();
+    let restored = [1, 2].map(|n| {
+        let said = succeed(&server, &restore(n, &format!("--bump-revision={bump}"))).stderr;
+        assert!(said.contains(&format!("restored revision {} ", bump + 2)), "{said}");
+        word_after(&said, "cluster ")
     });
     assert_eq!(restored[0], restored[1], "both belong to the same cluster");
+    let line = restore(1, "--data-dir=as-etcd");
+    let as_etcd = run_as_etcdctl(&server, &line.split(' ').collect::<Vec<_>>());
+    assert!(as_etcd.stderr.contains("restored revision 2 "), "{as_etcd:?}");
     let saved = fs::read(server.dir().join("a.db")).unwrap();
     fs::write(server.dir().join("without-sum.db"), &saved[..saved.len() - 32]).unwrap();
-    let restore = ["snapshot", "restore", "without-sum.db", "--data-dir=copy"];
-    let rejected = run(&server, &restore);
-    assert!(rejected.stderr.contains("snapshot missing hash"), "{}", rejected.stderr);
-    let accepted = run(&server, &[&restore[..], &["--skip-hash-check"]].concat());
-    assert_eq!(accepted.status, 0, "{}", accepted.stderr);
-    let warned = run(&server, &["restore", "without-sum.db", "unchecked"]);
-    assert!(warned.status == 0 && warned.stderr.contains("has no checksum"), "{warned:?}");
+    for line in ["snapshot restore without-sum.db --data-dir=copy", "restore without-sum.db copy"] {
+        let (rejected, copy) = (run_line(&server, line), server.dir().join("copy"));
+        assert!(rejected.status == 1 && !copy.exists(), "{rejected:?}");
+        assert!(rejected.stderr.contains("--skip-hash-check"), "{rejected:?}");
+        succeed(&server, &format!("{line} --skip-hash-check"));
+        fs::remove_dir_all(copy).unwrap();
+    }
     assert_eq!(run(&server, &["restore", "a.db", "checked"]).stderr, "");
     let again = run(&server, &["snapshot", "restore", "a.db", "--data-dir", "n1.etcd"]);
     assert_eq!(again.status, 1);
@@ -42,12 +50,13 @@ fn a_snapshot_restores_a_multi_member_cluster() {
 
 /// Clients that saw later revisions than the restored one must notice that they missed changes.
 #[test]
-fn a_bumped_revision_reveals_the_restore_to_clients() {
+fn etcdctl_bumps_the_revision_only_together_with_a_compaction() {
     let server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);
     assert_eq!(run(&server, &["snapshot", "save", "a.db"]).status, 0);
     let restore = |flags: &[&str]| {
-        run(&server, &[&["snapshot", "restore", "a.db", "--data-dir=raised"][..], flags].concat())
+        let restore = ["snapshot", "restore", "a.db", "--data-dir=raised"];
+        run_as_etcdctl(&server, &[&restore[..], flags].concat())
     };
     for incomplete in [
         &["--bump-revision=1000"][..],
@@ -75,7 +84,7 @@ fn a_longer_partial_file_from_an_interrupted_save_is_replaced() {
     assert!(!partial.exists());
     assert!(fs::read(server.dir().join("a.db")).unwrap().len() < stale.len());
     let output = run(&server, &["snapshot", "restore", "a.db", "--data-dir=copy"]);
-    assert!(output.stderr.contains("restored revision 2 with 1 keys"), "{output:?}");
+    assert!(output.stderr.contains(" with 1 keys"), "{output:?}");
 }
 
 #[test]
@@ -110,7 +119,7 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
         fs::write(server.dir().join("a.db"), bytes).unwrap();
         let output =
             run(&server, &["snapshot", "restore", "a.db", &format!("--data-dir={number}")]);
-        assert!(output.stderr.contains("restored revision 2 with 1 keys"), "{output:?}");
+        assert!(output.stderr.contains(" with 1 keys"), "{output:?}");
     }
 }
 

@@ -89,7 +89,7 @@ fn an_error_says_where_a_compacted_watch_can_resume() {
 
 #[test]
 fn a_watch_does_not_continue_past_a_restore() {
-    for bump in [&[][..], &["--bump-revision=1000", "--mark-compacted"]] {
+    for bump in [&[][..], &["--bump-revision=0"]] {
         let mut server = Server::start(&[]);
         assert_eq!(run(&server, &["snapshot", "save", "empty.db"]).status, 0);
         run(&server, &["put", "k", "discarded"]);

@@ -168,6 +168,12 @@ fn a_new_cluster_starts_from_an_etcd_database() {
     }
     let checked = callboard(&["check-data-dir", &path("data")]);
     assert!(checked.contains("revision 14, compacted 5, 6 keys"), "{checked}");
+
+    // Several members need no bump either.
+    let members = "--initial-cluster=default=http://localhost:2380,other=http://127.0.0.1:1";
+    callboard(&["snapshot", "restore", &path("etcd.db"), "--data-dir", &path("first"), members]);
+    let checked = callboard(&["check-data-dir", &path("first")]);
+    assert!(checked.contains("revision 14, compacted 5, 6 keys"), "{checked}");
 }
 
 /// Returns an etcd database with the keys of `state`, but without its users. With `raised`, it is as `etcdutl
@@ -215,7 +221,7 @@ fn a_restored_cluster_continues_from_a_raised_revision() {
         fs::remove_dir_all(server.data_dir()).unwrap();
         let file = server.data_dir().with_file_name("etcd.db");
         fs::write(&file, database_without_users(&state, raised)).unwrap();
-        let output = restore(&file, &server.data_dir(), flags);
+        let output = restore(&file, &server.data_dir(), &[flags, &["--skip-hash-check"]].concat());
         assert!(output.contains("revision 1000014, compacted 1000014, 6 keys"), "{output}");
         server.restart();
         check_raised_revision(&server, RAISED_REVISION);
@@ -281,7 +287,7 @@ fn etcds_tools_can_read_a_snapshot_and_callboard_their_result() {
     let restored = etcdutl(&[&arguments[..], &[&etcd, &file]].concat()).unwrap();
     assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
 
-    let output = restore(&etcd.join("member/snap/db"), &imported, &[]);
+    let output = restore(&etcd.join("member/snap/db"), &imported, &["--skip-hash-check"]);
     assert!(output.contains("revision 303") && output.contains("new cluster"), "{output}");
     server.terminate();
     fs::remove_dir_all(server.data_dir()).unwrap();

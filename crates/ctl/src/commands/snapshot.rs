@@ -4,7 +4,6 @@ use std::{
     ffi::OsString,
     fs::{self, File, OpenOptions},
     io::{self, IsTerminal as _, Write as _},
-    num::NonZeroU64,
     os::{
         fd::AsFd as _,
         unix::fs::{MetadataExt as _, OpenOptionsExt as _},
@@ -105,11 +104,13 @@ struct RestoreArgs {
     /// Accept a file without a checksum
     #[arg(long)]
     skip_hash_check: bool,
-    /// Increase the revision by N, which must exceed the number of changes since the snapshot
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
-    bump_revision: u64,
+    /// Increase the revision by N and compact the history. 0 keeps both. Several members need the
+    /// same N [default: up to a floor that follows from the clock; for etcd's data, and as etcdctl
+    /// or etcdutl: 0]
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
     /// Compact up to the new revision, so that existing watches fail instead of missing changes.
-    /// Required with --bump-revision
+    /// Implied by --bump-revision, except as etcdctl or etcdutl
     #[arg(long)]
     mark_compacted: bool,
     /// Accepted for compatibility. It tunes etcd's database, which Callboard does not use
@@ -287,12 +288,14 @@ fn progress_bar() -> ProgressBar {
 
 fn restore(context: &Context, args: RestoreArgs) -> Result<(), CommandError> {
     let [file] = exactly(args.files, "snapshot restore requires exactly one argument")?;
-    let bump_revision = NonZeroU64::new(args.bump_revision);
-    if bump_revision.is_some() != args.mark_compacted {
+    let is_etcdctl = context.global.is_etcdctl;
+    let bump_revision = args.bump_revision.or(is_etcdctl.then_some(0));
+    let is_bumped = bump_revision.is_some_and(|by| by > 0);
+    if is_bumped != args.mark_compacted && (args.mark_compacted || is_etcdctl) {
         // etcdutl's message, which uses an older name for the flag.
         let message = "--mark-compacted required if --revision-bump > 0";
         return Err(CommandError::arguments(message)
-            .with_hint("use --bump-revision N and --mark-compacted together, or neither"));
+            .with_hint("omit --mark-compacted, or pass a --bump-revision above 0"));
     }
     check_exists("open", &file)?;
     // Scripts pass unset variables as empty strings.

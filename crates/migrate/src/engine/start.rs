@@ -318,7 +318,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if !self.has_v3_keys().await? {
             self.host.note(
                 "the destination has no v3 keys, so the copies will get new revisions; to \
-                 preserve revisions, start with `callboard snapshot save` and `callboard restore`"
+                 preserve revisions, start with `callboard snapshot save` and `callboard restore \
+                 --bump-revision 0`"
                     .to_owned(),
             );
             return Ok(copy);

@@ -430,12 +430,21 @@ fn three_members_are_restored_with_one_command_each() {
     let from = format!("--from={GOLDEN}/plain");
     let mut servers = Cluster::of((0..3).map(|n| Server::named(&format!("n{n}"))));
     let initial_cluster = format!("--initial-cluster={}", servers.initial_cluster());
+    let mut printed: Vec<String> = Vec::new();
     for (n, server) in servers.iter_mut().enumerate() {
         let name = format!("--name=n{n}");
         let dir = format!("--data-dir={}", server.data_dir().display());
         let output = backup(&["restore", &from, &dir, "--name=n9", &initial_cluster], &[]);
         assert!(text(&output).contains("no member is named \"n9\""), "{}", text(&output));
-        succeed(&["restore", &from, &dir, &name, &initial_cluster]);
+        let mut args = vec!["restore", &from, &dir, &name, &initial_cluster];
+        args.extend(printed.iter().map(String::as_str));
+        if n > 0 {
+            let without_bump = backup(&args[..args.len() - 2], &[]);
+            assert!(text(&without_bump).contains("nothing was restored"), "{without_bump:?}");
+        }
+        let said = succeed(&args);
+        let flags = said.split_once("restore the others with ").unwrap().1;
+        printed = flags.split(' ').take(4).map(str::to_owned).collect();
         server.spawn();
     }
     servers.iter_mut().for_each(Server::wait_ready);

@@ -18,15 +18,17 @@ fn the_printed_position_restores_the_same_state_after_the_backup_has_grown() {
         let args = ["restore", "--from", &from, "--data-dir", &data, "--name=a", cluster];
         let said = succeed(&[&args[..], point].concat());
         let word_after = |text| said.split_once(text).unwrap().1.split(' ').next().unwrap();
-        ["--position ", "new cluster "].map(|text| word_after(text).to_owned())
+        ["--position ", "--bump-revision ", "new cluster "].map(|text| word_after(text).to_owned())
     };
     put(&server, "a", "1");
     succeed(&["now", &live]);
     let first = restore("first", &["--revision=2"]);
     assert!(callboard(&[&live, "role", "add", "later"], &[]).status.success());
     succeed(&["now", &live]);
-    assert_ne!(restore("later", &["--revision=2"]), first);
-    assert_eq!(restore("same", &["--position", &first[0]]), first);
+    let (position, bump) =
+        (format!("--position={}", first[0]), format!("--bump-revision={}", first[1]));
+    assert_ne!(restore("later", &["--revision=2", &bump]), first);
+    assert_eq!(restore("same", &[&position, &bump]), first);
 }
 
 #[test]
