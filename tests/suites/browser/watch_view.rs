@@ -1,7 +1,9 @@
 //! Tests that the Watch view shows each change once and with its time, despite broken connections.
 
+use std::fs;
+
 use serde_json::{Value, json};
-use test_support::http::Request;
+use test_support::{http::Request, programs::callboard_command};
 
 use super::{
     access::{ANN, grant_to_ann, sign_in},
@@ -80,6 +82,40 @@ fn a_compaction_drops_only_the_compacted_changes() {
     let revisions: Value = copy_changes(&page).iter().map(|it| it["revision"].clone()).collect();
     assert_eq!(revisions, json!([2, 6, 7, 8]));
     page.wait_text("Changes up to revision 5 may be missing");
+}
+
+#[test]
+fn a_restore_is_reported_and_hides_no_new_change() {
+    let mut dashboard = Dashboard::start();
+    let (dir, address) = (dashboard.server.dir().to_owned(), dashboard.server.client_addr());
+    let run = |line: &str| {
+        let output = callboard_command().current_dir(&dir).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    run(&format!("snapshot save saved.db --endpoints={address}"));
+    let page = Network::open(&dashboard.url("#/watch/app/"));
+    page.allow_problem("status of 410");
+    page.allow_problem("net::ERR_");
+    page.wait_text("Live");
+    dashboard.put("/app/n", "discarded");
+    page.wait_text("discarded");
+    Network(&page).disconnect();
+    dashboard.server.kill();
+    fs::remove_dir_all(dashboard.server.data_dir()).unwrap();
+    let url = dashboard.server.peer_url();
+    let member =
+        format!("--name=n1 --initial-advertise-peer-urls={url} --initial-cluster=n1={url}");
+    run(&format!("snapshot restore saved.db --data-dir=data {member}"));
+    dashboard.server.restart();
+    dashboard.put("/app/n", "first");
+    dashboard.put("/app/n", "second");
+    Network(&page).reconnect();
+    page.wait_text("second");
+    page.wait_text("If the cluster was restored");
+    assert_eq!(copy_changes(&page).len(), 3);
+    let is_whole = "cell => cell.scrollWidth <= cell.clientWidth";
+    let cells = "[...document.querySelectorAll('.watch-line .revision')]";
+    assert_eq!(page.eval(&format!("{cells}.filter({is_whole}).length")), 3);
 }
 
 #[test]

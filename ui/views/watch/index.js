@@ -254,7 +254,12 @@ class WatchView {
     requireQuorum();
     const compacted = Math.max(this.position, (await firstRevision(latest, signal)) - 1);
     const revision = formatNumber(compacted);
-    this.note("gap", `Changes up to revision ${revision} may be missing: they were compacted.`);
+    // A restore raises the revision and compacts the history, so it looks like any other gap.
+    this.note(
+      "gap",
+      `Changes up to revision ${revision} may be missing: they were compacted. ` +
+        "If the cluster was restored, the listed changes before that may have been undone.",
+    );
     if (compacted === this.position) await sleep(RETRY_MILLISECONDS, signal);
     signal.throwIfAborted();
     return compacted;
