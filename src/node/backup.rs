@@ -77,10 +77,12 @@ impl BackupHandle {
                 runtime: tokio::runtime::Handle::current(),
                 streamed: metrics.backup.streamed.clone(),
             };
+            let member_state = Arc::clone(published);
             Ok(JobRunner {
                 cluster,
                 member,
                 member_since: member_since(data_dir),
+                roster: Box::new(move || member_state.history.roster()),
                 target: keyring.clone().wrap(target),
                 verify: Box::new(move |target, backup| verifier.verify(target, backup)),
                 read_barrier: read_barrier(raft_node.clone()),

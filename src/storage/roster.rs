@@ -95,6 +95,12 @@ impl Roster {
         self.0.keys().copied().filter(|&id| id != ORIGIN && id != ADOPTED_DIGEST)
     }
 
+    /// Returns the members whose directories have a random ID, which no other cluster has.
+    pub fn random_entries(&self) -> impl Iterator<Item = (MemberId, DirectoryId)> {
+        let entries = self.members().map(|member| (member, self.0[&member]));
+        entries.filter(|&(_, directory)| directory != UPGRADED_DIRECTORY)
+    }
+
     /// Lists a member's directory, unless the member is already listed.
     pub fn add(&mut self, member: MemberId, directory: DirectoryId) {
         if self.0.len() < ENTRIES_MAX {

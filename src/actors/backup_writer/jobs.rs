@@ -20,11 +20,12 @@ use crate::{
             BackupError, BackupTarget, Chain, FileName, FileReader, Listing,
             archive::{decode_full, encode_full, stream_log},
             check_key,
-            lineage::{self, Lineage},
+            lineage::{self, Lineage, OwnHistory},
             retention::{Retention, RetentionClock},
         },
         disk::Disk,
         mvcc::State,
+        roster::Roster,
         state_file,
         wal::Entry,
     },
@@ -46,6 +47,8 @@ pub struct JobRunner {
     pub member: MemberId,
     /// The earliest time at which this member is known to have belonged to the cluster.
     pub member_since: UnixNanos,
+    /// Returns this member's current roster.
+    pub roster: Box<dyn Fn() -> Roster + Send>,
     /// The backup destination.
     pub target: Box<dyn BackupTarget>,
     /// Verifies a full backup.
@@ -77,6 +80,9 @@ impl JobRunner {
                 let result = (self.verify)(&mut *self.target, &name)
                     .and_then(|()| self.mark(&name.verified_marker()));
                 return JobOutcome::Full(FullStep::Verify(name), result);
+            }
+            Job::RecordHistory(name) => {
+                return JobOutcome::Full(FullStep::RecordHistory(name), self.record_history(&name));
             }
             Job::Prune(now) => {
                 return JobOutcome::Full(FullStep::Prune, self.prune(now, Duration::ZERO));
@@ -154,15 +160,11 @@ impl JobRunner {
         state: &State,
         last_entry: Option<&Entry>,
     ) -> Result<Lineage, BackupError> {
-        let lineage = lineage::compare(
-            &mut *self.target,
-            listing,
-            state,
-            last_entry,
-            self.member_since,
-            &self.disk,
-            &self.scratch,
-        )?;
+        let roster = (self.roster)();
+        let own =
+            OwnHistory { state, last_entry, roster: &roster, member_since: self.member_since };
+        let lineage =
+            lineage::compare(&mut *self.target, listing, &own, &self.disk, &self.scratch)?;
         let marker = listing.catalog.files.last().map(FileName::conflict_marker);
         if let (Lineage::Unrelated, Some(marker)) = (&lineage, marker)
             && !listing.markers.contains(&marker)
@@ -170,6 +172,16 @@ impl JobRunner {
             self.mark(&marker)?;
         }
         Ok(lineage)
+    }
+
+    /// Marks a full backup with an entry of the roster. Every member that has heard from this leader has
+    /// its own entry, which is therefore preferred.
+    fn record_history(&mut self, full: &FileName) -> Result<(), BackupError> {
+        let roster = (self.roster)();
+        let entry = roster.random_entries().max_by_key(|&(member, _)| member == self.member);
+        let Some(marker) = entry.map(|entry| full.history_marker(entry)) else { return Ok(()) };
+        let exists = self.list_file(full)?.iter().any(|(name, _)| *name == marker);
+        if exists { Ok(()) } else { self.mark(&marker) }
     }
 
     fn mark(&mut self, marker: &str) -> Result<(), BackupError> {

@@ -134,7 +134,12 @@ impl Source {
                     && end.revision.next() < next.revision
                 {
                     let (first, last) = (end.revision.next(), next.revision.0 - 1);
-                    _ = writeln!(text, "  gap: revisions {first} to {last} are missing or expired");
+                    let cause = if end.generation == next.generation {
+                        "are missing or expired"
+                    } else {
+                        "were skipped by a recovery, or are missing or expired"
+                    };
+                    _ = writeln!(text, "  gap: revisions {first} to {last} {cause}");
                 }
                 let (full, end, name) = (&chain.full, chain.end(), chain.full.to_string());
                 let inspected = Encryption::of(&mut *self.stored, &name);

@@ -4,7 +4,9 @@
 //! lost all its data comes back with the same ID, and so does an unrelated cluster with the same
 //! peer URLs and token. Instead, the backup is compared with the leader's log and with the
 //! timestamps in its history, which have nanosecond precision. If those are compacted or the backup is
-//! unreadable, the cluster must at least have existed when the backup's last file was written.
+//! unreadable, the leader's roster must have an entry that is recorded in the backup. Backups from before
+//! cluster version 0.11 have none, and the cluster must then at least have existed when the last file
+//! was written.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -17,10 +19,16 @@ use crate::{
     storage::{
         disk::Disk,
         mvcc::{State, codec::ScannedState},
+        roster::Roster,
         wal::Entry,
     },
     types::{Revision, UnixNanos},
 };
+
+/// The number of revisions without a log entry that shows a raise of the revision. The floor of a new
+/// history grows by this much in a tenth of a second. If as many leases have expired together instead,
+/// the only cost is a full backup.
+const SKIPPED_REVISIONS_MIN: u64 = 10_000;
 
 /// How a backup relates to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +37,9 @@ pub enum Lineage {
     Continues,
     /// The backup is the cluster's, but a file is corrupt or has another key, as this error says.
     Unreadable(String),
+    /// The backup is the cluster's, but the revision has been raised since, as by `force-new-cluster`.
+    /// The backup may have changes that the cluster has lost.
+    Raised,
     /// The cluster shares a history with the backup but has lost its latest changes, or the backup
     /// has no keys to lose.
     RolledBack,
@@ -36,19 +47,27 @@ pub enum Lineage {
     Unrelated,
 }
 
-/// Compares a backup with the state of a leader that has applied all committed entries.
-/// `last_entry` is the leader's entry at the backup's last index, if it is still in memory.
-/// `member_since` is a time at which the leader already belonged to the cluster. `scratch` is an
-/// existing directory on `disk` for a temporary file.
+/// What a leader knows about its own history.
+pub struct OwnHistory<'a> {
+    /// Its state, which includes all committed entries.
+    pub state: &'a State,
+    /// Its entry at the backup's last index, if that is still in memory.
+    pub last_entry: Option<&'a Entry>,
+    pub roster: &'a Roster,
+    /// A time at which it already belonged to the cluster.
+    pub member_since: UnixNanos,
+}
+
+/// Compares a backup with a leader's history. `scratch` is an existing directory on `disk` for a
+/// temporary file.
 pub fn compare(
     target: &mut dyn BackupTarget,
     listing: &Listing,
-    state: &State,
-    last_entry: Option<&Entry>,
-    member_since: UnixNanos,
+    own: &OwnHistory<'_>,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<Lineage, BackupError> {
+    let OwnHistory { state, last_entry, roster, member_since } = *own;
     let catalog = &listing.catalog;
     let Some(end) = catalog.files.last() else { return Ok(Lineage::Continues) };
     let (archived, unreadable) = match read_end(target, catalog, end) {
@@ -76,19 +95,42 @@ pub fn compare(
             },
         },
     };
+    let recorded = has_recorded_history(listing, end, roster);
+    let is_recorded = recorded == Some(true);
+    let is_older = (recorded.is_none() && member_since <= end.time) || predates(state, end);
     // The evidence for a conflict is eventually compacted, but the marker remains.
-    let is_plausible = || {
-        !listing.markers.contains(&end.conflict_marker())
-            && (member_since <= end.time || predates(state, end))
-    };
-    if evidence.unwrap_or_else(is_plausible) {
+    let is_plausible =
+        is_recorded || (is_older && !listing.markers.contains(&end.conflict_marker()));
+    // A raise has compacted all that the two have in common, and the log does not contain a forced one.
+    if is_plausible && evidence != Some(true) && is_raised_since(state, end) {
+        return Ok(Lineage::Raised);
+    }
+    if evidence.unwrap_or(is_plausible) {
         return Ok(unreadable.map_or(Lineage::Continues, Lineage::Unreadable));
     }
     let is_empty = catalog.files.iter().all(|file| file.revision <= Revision(1));
-    if is_empty || shares_history(target, catalog, state)? {
+    if is_recorded || is_empty || shares_history(target, catalog, state)? {
         return Ok(Lineage::RolledBack);
     }
     Ok(Lineage::Unrelated)
+}
+
+/// Returns whether the generation of `end` was written by a data directory in `roster`. Returns `None`
+/// if it records no member that the roster lists.
+fn has_recorded_history(listing: &Listing, end: &FileName, roster: &Roster) -> Option<bool> {
+    let directories: BTreeMap<_, _> = roster.random_entries().collect();
+    let markers = listing.markers.iter().filter_map(|name| FileName::parse_history_marker(name));
+    markers
+        .filter(|(file, _)| file.generation == end.generation)
+        .filter_map(|(_, (member, directory))| Some(*directories.get(&member)? == directory))
+        .max()
+}
+
+/// Returns whether a file's revision is compacted, and far more revisions than entries have followed it.
+fn is_raised_since(state: &State, file: &FileName) -> bool {
+    let entries = state.applied_index.0.saturating_sub(file.last.0);
+    let revisions = state.revision.0.saturating_sub(file.revision.0);
+    state.compacted > file.revision && revisions.saturating_sub(entries) >= SKIPPED_REVISIONS_MIN
 }
 
 /// Returns whether the cluster's history began before a file was written. Revisions without times,

@@ -2,7 +2,7 @@
 
 use crate::{
     storage::snapshot::SnapshotName,
-    types::{ClusterId, Index, Revision, Term, UnixNanos},
+    types::{ClusterId, DirectoryId, Index, MemberId, Revision, Term, UnixNanos},
 };
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
@@ -118,6 +118,20 @@ impl FileName {
         format!("{self}.conflict")
     }
 
+    /// Returns the name of the empty marker file that records that this full backup belongs to a
+    /// history whose roster has this entry.
+    pub fn history_marker(&self, (member, directory): (MemberId, DirectoryId)) -> String {
+        format!("{self}.history-{member:x}-{:x}", directory.0)
+    }
+
+    /// Parses a name as written by [`FileName::history_marker`]. Returns `None` for any other name.
+    pub fn parse_history_marker(name: &str) -> Option<(FileName, (MemberId, DirectoryId))> {
+        let (file, entry) = name.rsplit_once(".history-")?;
+        let (member, directory) = entry.split_once('-')?;
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        Some((FileName::parse(file)?, (MemberId(hex(member)?), DirectoryId(hex(directory)?))))
+    }
+
     /// Returns the name of the snapshot inside a full backup.
     pub fn snapshot(&self) -> SnapshotName {
         SnapshotName { index: self.last, term: self.term }
@@ -151,6 +165,16 @@ mod tests {
             assert_eq!(position.to_string(), text);
         }
         assert_eq!(["", "-1", "41-", "x"].map(LogPosition::parse), [None; 4]);
+    }
+
+    #[test]
+    fn the_history_marker_is_stable() {
+        const GOLDEN: &str = "00000000000000ab/000000000000001f-a-12-5-2.full.history-8e9e-c0ffee";
+        let (full, entry) = FileName::parse_history_marker(GOLDEN).unwrap();
+        assert_eq!(entry, (MemberId(0x8e9e), DirectoryId(0xc0_ffee)));
+        assert_eq!(full.history_marker(entry), GOLDEN);
+        assert_eq!(FileName::of_marker(GOLDEN), Some(full));
+        assert_eq!(FileName::parse_history_marker(&full.verified_marker()), None);
     }
 
     #[test]

@@ -210,10 +210,13 @@ impl World {
         };
         let is_current = Arc::new(AtomicBool::new(false));
         let (mut target, barrier) = (self.backups.destination.clone(), Arc::clone(&is_current));
+        let published =
+            Arc::clone(&self.members[m].run.as_ref().expect("the member runs").published);
         let runner = JobRunner {
             cluster,
             member: self.members[m].id,
             member_since: UnixNanos(0),
+            roster: Box::new(move || published.history.roster()),
             target: Box::new(target.clone()),
             verify: Box::new(move |_, full| {
                 let catalog = target.catalog(cluster)?;

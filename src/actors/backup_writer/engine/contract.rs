@@ -135,6 +135,8 @@ pub enum Job {
     UploadFull(FileName, Arc<State>),
     /// Verifies a full backup and marks it as verified.
     Verify(FileName),
+    /// Records in the destination to which history a full backup belongs.
+    RecordHistory(FileName),
     /// Verifies the checksums of files.
     Scrub(Vec<FileName>),
     /// Deletes the files that have expired at this time.
@@ -153,6 +155,7 @@ impl Job {
         match self {
             Job::UploadFull(..)
             | Job::Verify(_)
+            | Job::RecordHistory(_)
             | Job::Scrub(_)
             | Job::Prune(_)
             | Job::MakeRoom { .. } => Lane::Full,
@@ -198,6 +201,8 @@ pub enum FullStep {
     Upload(FileName),
     /// [`Job::Verify`].
     Verify(FileName),
+    /// [`Job::RecordHistory`].
+    RecordHistory(FileName),
     /// [`Job::Prune`].
     Prune,
 }

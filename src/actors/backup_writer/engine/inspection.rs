@@ -122,20 +122,29 @@ impl BackupEngine {
         let is_superseded = self.generation.zip(end).is_some_and(|(own, end)| end.generation > own);
         let corrupt = self.corrupt.take().filter(|it| Some(it.0) == end.map(|end| end.generation));
         let lineage = match (lineage, corrupt) {
-            (Lineage::Continues | Lineage::Unreadable(_), _) if is_superseded => {
+            (Lineage::Continues | Lineage::Unreadable(_) | Lineage::Raised, _) if is_superseded => {
                 Lineage::RolledBack
             }
             (Lineage::Continues, Some((_, error))) => Lineage::Unreadable(error),
             (lineage, _) => lineage,
         };
         let session = match (lineage, end) {
-            (Lineage::Continues, _) | (_, None) => Session::resume(self.options, listing, applied),
+            (Lineage::Continues, _) | (_, None) => Session::resume(self.options, listing, now),
             (Lineage::Unreadable(error), Some(end)) => {
                 tracing::warn!(
                     error,
                     "the existing backup is corrupt, or cannot be read with this member's \
                      backup-key-file setting; starting a new full backup"
                 );
+                next_generation(end)
+            }
+            (Lineage::Raised, Some(end)) => {
+                tracing::info!(
+                    file = %end,
+                    "the revision has been raised since the backup's last file; starting a new \
+                     full backup"
+                );
+                self.diverged_at = Some(now.uptime);
                 next_generation(end)
             }
             (Lineage::RolledBack, Some(end)) if !is_contested => {

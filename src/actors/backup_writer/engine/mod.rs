@@ -95,7 +95,7 @@ pub struct BackupEngine {
     file_count: usize,
     /// The generation that this member has been writing in its current term.
     generation: Option<u64>,
-    /// When this member last started a new generation because the backup had diverged.
+    /// When this member last started a new generation because the backup may have diverged.
     diverged_at: Option<Duration>,
     /// Requests that wait for the next full backup, and for the one in progress.
     waiting: Vec<RequestId>,
@@ -437,7 +437,7 @@ impl BackupEngine {
         let delay = self.retry_delay();
         let Phase::Writing(session) = &mut self.phase else { return };
         let problem = match step {
-            FullStep::Upload(_) => Problem::FullBackup,
+            FullStep::Upload(_) | FullStep::RecordHistory(_) => Problem::FullBackup,
             FullStep::Verify(_) => Problem::Verification,
             FullStep::Prune => Problem::Retention,
         };
@@ -452,7 +452,7 @@ impl BackupEngine {
             self.waiting = waiting;
             return;
         }
-        session.step_succeeded(step);
+        session.step_succeeded(step, now.uptime);
         if let (FullStep::Prune, Some(name)) = (step, session.completed_full()) {
             let requests = self.serving.drain(..);
             self.effects.extend(requests.map(|id| BackupEffect::Respond(id, Ok(name))));

@@ -11,14 +11,14 @@ use crate::{
         },
         wal::Entry,
     },
-    types::Index,
+    types::{ClusterVersion, Index},
 };
 
 /// A log file that reaches this size is uploaded without waiting for the next interval.
 const FILE_BYTES: usize = 8 << 20;
-/// The delay before expired files are deleted again after a failure, in multiples of `backoff_max`.
+/// The interval at which expired files are deleted between full backups, in multiples of `backoff_max`.
 /// Every attempt lists all files.
-const PRUNE_BACKOFF_FACTOR: u32 = 6;
+const PRUNE_INTERVAL_FACTOR: u32 = 6;
 /// The number of log files that are scrubbed at a time. It exceeds the number that are added meanwhile.
 const SCRUB_FILES: usize = 8;
 /// How often log files are scrubbed before the full backup is read again: an hour by default.
@@ -46,6 +46,8 @@ pub(super) struct Session {
     full: Option<(FileName, Stage)>,
     /// The latest verified full backup, unless a later one has failed verification.
     verified: Option<FileName>,
+    /// The last full backup on which this session has recorded the history.
+    recorded: Option<FileName>,
     /// Whether the latest full backup replaces a rejected one. If it is rejected too, the cause is
     /// not in the file, and more uploads would only fill the destination.
     is_replacement: bool,
@@ -80,9 +82,15 @@ enum Stage {
     Verify,
     /// Verification first failed at this time.
     Rejected(Duration),
-    /// Expired files are to be deleted at this time.
+    /// Expired files are next deleted at this time.
     Prune(Duration),
-    Done,
+}
+
+impl Stage {
+    /// Returns the stage of a verified full backup until expired files are deleted again.
+    fn prune_later(options: BackupOptions, now: Duration) -> Stage {
+        Stage::Prune(now + options.backoff_max * PRUNE_INTERVAL_FACTOR)
+    }
 }
 
 impl Session {
@@ -100,6 +108,7 @@ impl Session {
             open: None,
             full: None,
             verified: None,
+            recorded: None,
             is_replacement: false,
             backoff: (0, Duration::ZERO),
             cleanup: Cleanup::default(),
@@ -107,21 +116,26 @@ impl Session {
     }
 
     /// Resumes where the previous leader stopped. It may not have verified its last full backup.
-    pub(super) fn resume(options: BackupOptions, listing: &Listing, applied: Index) -> Session {
+    pub(super) fn resume(options: BackupOptions, listing: &Listing, now: &Observation) -> Session {
         let generation = listing.catalog.files.last().map_or(0, |file| file.generation);
         let chain = listing.catalog.chains.last();
         let Some(chain) = chain.filter(|chain| chain.full.generation == generation) else {
-            return Session::after(options, generation, applied);
+            return Session::after(options, generation, now.state.applied_index);
         };
         let is_verified = |chain: &Chain| listing.markers.contains(&chain.full.verified_marker());
         // Until the latest full backup is verified, an earlier one may reach the same changes.
         let mut chains = listing.catalog.chains.iter().rev();
         let verified =
             chains.find(|it| is_verified(it) && it.end().position() == chain.end().position());
+        let stage = if is_verified(chain) {
+            Stage::prune_later(options, now.uptime)
+        } else {
+            Stage::Verify
+        };
         Session {
             base: chain.full.last,
             logs: verified.unwrap_or(chain).logs.clone(),
-            full: Some((chain.full, if is_verified(chain) { Stage::Done } else { Stage::Verify })),
+            full: Some((chain.full, stage)),
             verified: verified.map(|chain| chain.full),
             ..Session::after(options, generation, chain.end().last)
         }
@@ -268,12 +282,15 @@ impl Session {
                 upload()
             }
             Stage::Rejected(_) => Some(Job::Verify(full)),
-            Stage::Prune(_) | Stage::Done => None,
+            Stage::Prune(_) => {
+                let may_record = now.state.cluster_version() >= ClusterVersion::V0_11;
+                (may_record && self.recorded != Some(full)).then_some(Job::RecordHistory(full))
+            }
         }
     }
 
     /// Records a successful step of a full backup.
-    pub(super) fn step_succeeded(&mut self, step: FullStep) {
+    pub(super) fn step_succeeded(&mut self, step: FullStep, now: Duration) {
         self.backoff.1 = Duration::ZERO;
         match (step, &mut self.full) {
             // A gap in the log makes the full backups before it useless for this session.
@@ -288,7 +305,8 @@ impl Session {
                 self.scrubbed = 0;
                 self.scrubs_before_full = SCRUBS_PER_FULL;
             }
-            (FullStep::Prune, Some((_, stage))) => *stage = Stage::Done,
+            (FullStep::RecordHistory(name), _) => self.recorded = Some(name),
+            (FullStep::Prune, Some((_, stage))) => *stage = Stage::prune_later(self.options, now),
             _ => {}
         }
     }
@@ -299,7 +317,7 @@ impl Session {
         let backoff_max = self.options.backoff_max;
         match (step, &mut self.full) {
             (FullStep::Prune, Some((_, stage))) => {
-                *stage = Stage::Prune(now + backoff_max * PRUNE_BACKOFF_FACTOR);
+                *stage = Stage::prune_later(self.options, now);
                 return;
             }
             (FullStep::Verify(_), Some((_, stage @ Stage::Verify))) => {

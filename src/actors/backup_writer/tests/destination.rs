@@ -187,6 +187,89 @@ fn backup_that_cannot_be_compared_is_continued_only_by_an_older_cluster() {
 }
 
 #[test]
+fn the_recorded_history_decides_instead_of_the_age_of_the_leader() {
+    // The leader has joined at second 3, after the last upload, or is older than the backup.
+    for (is_raised, roster, member_since, is_continued) in [
+        (true, "1=a1,2=b2", 3, true),
+        (false, "1=a1,2=b2", 3, false),
+        (true, "1=c3", 0, false),
+        (true, "", 0, true), // it has lost its roster
+        (true, "", 3, false),
+    ] {
+        let mut backup = Fixture::new();
+        backup.set_roster("0=0,1=a1");
+        assert!(backup.commit(1, 1) && backup.commit(4, 2));
+        if is_raised {
+            backup.cluster.raise_version();
+        }
+        assert!(backup.commit(0, 2));
+        assert_eq!(backup.history_markers(), usize::from(is_raised));
+        (0..20).for_each(|_| backup.cluster.put(4));
+        backup.cluster.in_memory = 0;
+        backup.cluster.compact();
+        backup.set_roster(roster);
+        backup.elect_member_since(member_since);
+        assert_eq!(backup.commit(0, 5), is_continued, "{roster:?} since {member_since}");
+        assert_eq!(backup.engine().has_problem(Problem::Unrelated), !is_continued);
+    }
+}
+
+#[test]
+fn forced_cluster_starts_a_new_generation() {
+    // The backup is behind the survivor, or has lost entries: as many as the new cluster has by the
+    // time of its first upload, fewer, or more. It ends with a log file or a full backup.
+    for (unsaved, lost, entries, second) in [
+        (2, 0, 0, 2),
+        (0, 0, 1, 2),
+        (0, 1, 0, 2),
+        (0, 1, 3, 2),
+        (0, 3, 2, 2),
+        (0, 3, 5, 11),
+        (0, 9, 1, 2),
+    ] {
+        for (is_recorded, is_compacted) in [(false, false), (false, true), (true, false)] {
+            let mut backup = Fixture::new();
+            if is_recorded {
+                backup.set_roster("1=a1");
+                backup.cluster.raise_version();
+            }
+            assert!(backup.commit(1, 1) && backup.commit(2, 1));
+            let survivor = backup.cluster.clone();
+            assert!(backup.commit(lost, second));
+            let old_ranges = backup.ranges();
+            backup.cluster = survivor;
+            (0..unsaved).for_each(|_| backup.cluster.put(2));
+            backup.cluster.force();
+            (0..entries).for_each(|_| backup.cluster.put(12));
+            if is_compacted {
+                backup.cluster.compact();
+            }
+            // A copy of the data directory seems to be new.
+            backup.elect_member_since(if is_recorded { 12 } else { 0 });
+            let first = backup.cluster.state.revision.0;
+            assert!(backup.commit(0, 12) && backup.commit(2, 13), "{lost} lost, {entries} new");
+            backup.change_leader();
+            assert!(backup.commit(1, 14));
+            assert_eq!(backup.ranges(), [&old_ranges[..], &[(first, first + 3)]].concat());
+            assert_eq!(backup.catalog().files.last().unwrap().generation, 1);
+            assert_eq!(backup.restore_points(), 4);
+        }
+    }
+}
+
+#[test]
+fn forcing_an_unrelated_cluster_does_not_let_it_write() {
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1) && backup.commit(4, 2));
+    let catalog = backup.catalog();
+    backup.cluster = Cluster::new();
+    backup.cluster.force();
+    backup.elect_member_since(3);
+    assert!(!backup.commit(1, 4));
+    assert_eq!((backup.problems(), backup.catalog()), (vec![Problem::Unrelated], catalog));
+}
+
+#[test]
 fn backup_without_a_log_is_compared_by_its_last_change() {
     for (second, problems) in [(5, vec![]), (6, vec![Problem::Unrelated])] {
         let mut backup = Fixture::new();

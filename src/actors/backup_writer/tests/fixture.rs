@@ -30,10 +30,11 @@ use crate::{
         },
         disk::Disk,
         mvcc::{State, codec},
+        roster::Roster,
         sim_disk::SimDisk,
         wal::Entry,
     },
-    types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos},
+    types::{ClusterId, ClusterVersion, Index, MemberId, Revision, Term, UnixNanos},
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -55,6 +56,8 @@ pub struct Cluster {
     pub in_memory: usize,
     /// The index of an entry that there is no memory to copy.
     pub no_room_at: Option<u64>,
+    /// The index up to which a snapshot has replaced the log.
+    replaced: u64,
 }
 
 impl Cluster {
@@ -66,6 +69,7 @@ impl Cluster {
             state,
             in_memory: 99,
             no_room_at: None,
+            replaced: 0,
         }
     }
 
@@ -88,6 +92,22 @@ impl Cluster {
     pub fn compact(&mut self) {
         let state = Arc::make_mut(&mut self.state);
         state.compacted = state.revision;
+        self.digests.insert(state.revision, codec::digest(state));
+    }
+
+    /// Raises the cluster version to the first that records the history in the backup.
+    pub fn raise_version(&mut self) {
+        Arc::make_mut(&mut self.state).raise_cluster_version(ClusterVersion::V0_11);
+    }
+
+    /// Replaces the log with a state whose revision is raised, as `force-new-cluster` does.
+    pub fn force(&mut self) {
+        let state = Arc::make_mut(&mut self.state);
+        state.raise_revision(1_000_000).unwrap();
+        state.apply(state.applied_index.next(), Term(1), None);
+        self.entries.push(Entry::default());
+        self.replaced = state.applied_index.0;
+        self.digests = [(state.revision, codec::digest(state))].into();
     }
 
     fn commit(&mut self, second: u64, op: V3Op) {
@@ -106,8 +126,8 @@ struct Output<'a>(&'a Cluster, &'a mut VecDeque<Job>);
 
 impl BackupOutput for Output<'_> {
     fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
-        let Cluster { entries, in_memory, no_room_at, .. } = self.0;
-        let first_kept = entries.len().saturating_sub(*in_memory) as u64 + 1;
+        let Cluster { entries, in_memory, no_room_at, replaced, .. } = self.0;
+        let first_kept = (entries.len().saturating_sub(*in_memory) as u64).max(*replaced) + 1;
         let part = from.0..=to.0.min(from.0 + 1);
         let is_readable = from.0 >= first_kept && no_room_at.is_none_or(|at| !part.contains(&at));
         is_readable.then(|| part.map(|index| entries[index as usize - 1].clone()).collect())
@@ -211,6 +231,7 @@ impl Fixture {
             cluster: OPTIONS.cluster,
             member: MemberId(1),
             member_since: UnixNanos(0),
+            roster: Box::new(Roster::default),
             target: Box::new(FaultyTarget(open(disk), Arc::clone(&faults))),
             verify: Box::new(move |_, full| {
                 if verifier.lock().unwrap().cannot_verify {
@@ -326,6 +347,18 @@ impl Fixture {
     pub fn elect_member_since(&mut self, second: u64) {
         self.change_leader();
         self.runner.member_since = UnixNanos(second * SECOND);
+    }
+
+    /// Sets the roster of the current member and its successors.
+    pub fn set_roster(&mut self, text: &str) {
+        let roster: Roster = text.parse().unwrap();
+        self.runner.roster = Box::new(move || roster.clone());
+    }
+
+    /// Returns the number of markers that record the history.
+    pub fn history_markers(&self) -> usize {
+        let listing = Listing::read(&mut self.open(), OPTIONS.cluster, Index(0)).unwrap();
+        listing.markers.iter().filter_map(|name| FileName::parse_history_marker(name)).count()
     }
 
     /// Flips a bit in a file, without changing its size.

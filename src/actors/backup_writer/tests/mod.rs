@@ -295,7 +295,20 @@ fn forward_clock_jump_neither_expires_recent_files_nor_stops_backups() {
 
 #[test]
 fn clock_that_stays_ahead_expires_no_recent_files() {
+    for jumped in [1000, 1_000_000] {
+        let mut backup = Fixture::new();
+        assert!([1, 11, jumped, jumped + 10].into_iter().all(|second| backup.commit(1, second)));
+        assert_eq!(backup.restore_points(), 4);
+    }
+}
+
+#[test]
+fn files_expire_between_full_backups() {
     let mut backup = Fixture::new();
-    assert!([1, 11, 1_000_000, 1_000_010].into_iter().all(|second| backup.commit(1, second)));
-    assert_eq!(backup.restore_points(), 4);
+    assert!((1..=41).step_by(2).all(|second| backup.commit(1, second)));
+    assert!(backup.commit(1, 44) && backup.commit(1, 47) && backup.commit(1, 50));
+    let chains = backup.ranges().len();
+    backup.tick(Duration::from_hours(1));
+    assert!(backup.commit(0, 50));
+    assert_eq!(backup.ranges().len(), chains - 1);
 }
