@@ -160,6 +160,10 @@ pub struct RaftStatus {
     leadership: ArcSwap<Leadership>,
     /// Highest index known to be committed.
     pub commit: AtomicU64,
+    /// The term of the last entry in the log, whether or not that is committed.
+    pub last_term: AtomicU64,
+    /// The index of that entry.
+    pub last_index: AtomicU64,
     /// Highest index applied and published.
     applied: AtomicU64,
     /// Whether RaftNode needs a message when that index advances.

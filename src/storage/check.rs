@@ -78,6 +78,9 @@ pub fn check_data_dir(
         "log       good; {} segments, {} batches, last index {}, {} entries replayed",
         report.segments, report.batches, report.last_index, recovered.replayed
     )?;
+    let applied = (recovered.state.applied_term, recovered.state.applied_index);
+    let (term, index) = recovered.entries.last().map_or(applied, |last| (last.term, last.index));
+    writeln!(out, "log       last entry: term {term}, index {index}")?;
     if let Some(torn) = &report.torn {
         writeln!(
             out,

@@ -148,6 +148,16 @@ fn server(page: &mut Page, api: &ApiContext) {
         raft.applied().0,
     );
     page.gauge(
+        metric_names::LAST_LOG_TERM,
+        "The term of the last entry in this member's log, whether or not that entry is committed.",
+        load(&raft.last_term),
+    );
+    page.gauge(
+        metric_names::LAST_LOG_INDEX,
+        "The index of the last entry in this member's log, whether or not that entry is committed.",
+        load(&raft.last_index),
+    );
+    page.gauge(
         metric_names::ETCD_SERVER_PROPOSALS_PENDING,
         "The current number of pending proposals to commit.",
         load(&raft.pending),

@@ -2,7 +2,7 @@
 
 use super::{
     Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count,
-    launcher::Launcher, names, outdated_release, replicas, setup,
+    launcher::Launcher, names, outdated_release, replicas, setup, survivors,
 };
 use crate::{
     cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role},
@@ -58,8 +58,8 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
             count(all, "member")
         );
         let problem = Problem::new(Severity::Error, "majority", message).because(format!(
-            "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md. {}",
-            reasons(&down), connections::READ_LOG_FIRST
+            "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md{}. {}",
+            reasons(&down), survivors::ranking(state), connections::READ_LOG_FIRST
         ));
         let problem = problem.on(down.iter().copied(), Launcher::of(&state.members).log("-n 20"));
         return vec![problem.on(down, restart_command(state))];

@@ -35,6 +35,7 @@ mod setup;
 #[cfg(test)]
 mod snapshot_tests;
 mod storage;
+mod survivors;
 #[cfg(test)]
 mod tests;
 mod tracking;

@@ -1,7 +1,7 @@
 //! Reports replicas that are behind. They are no risk to the quorum, and may be out of this client's
 //! reach on purpose, so the checks of the other members leave them out.
 
-use super::{Problem, Severity, names};
+use super::{Problem, Severity, names, survivors};
 use crate::cluster::{ClusterState, MemberState, Role, format_lag};
 
 /// The tolerated lag in seconds.
@@ -54,10 +54,11 @@ pub(super) fn isolated_site(state: &ClusterState) -> Option<Problem> {
     let up: Vec<&MemberState> = state.members.iter().filter(|member| member.is_up()).collect();
     (!up.is_empty() && up.iter().all(|member| member.is_replica())).then(|| {
         let message = format!("no voter can be reached from here, only {}", names(&up));
-        let problem = Problem::new(Severity::Error, "majority", message).because(
+        let problem = Problem::new(Severity::Error, "majority", message).because(format!(
             "Either this site is cut off, or the voters are down or have been replaced. They may \
-             still accept writes, so run `callboard doctor` at their site before you change anything",
-        );
+             still accept writes, so run `callboard doctor` at their site before you change anything{}",
+            survivors::ranking(state)
+        ));
         problem.log(up, "-n 20")
     })
 }

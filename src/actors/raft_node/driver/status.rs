@@ -12,6 +12,8 @@ impl RaftDriver {
         self.config.wal_status.retained_from.store(retained_from, Ordering::Release);
         let status = &self.config.published.raft;
         status.commit.store(self.engine.commit().0, Ordering::Release);
+        status.last_term.store(self.engine.last_term().0, Ordering::Relaxed);
+        status.last_index.store(self.engine.last_index().0, Ordering::Relaxed);
         let change = self.engine.last_membership_change().0;
         if status.membership_change.swap(change, Ordering::AcqRel) != change {
             // Until the next tick, a promoted learner would look like a voter that is behind.

@@ -292,6 +292,11 @@ impl RaftEngine {
         Index(self.node.committed())
     }
 
+    /// Returns the term of the log's last entry.
+    pub fn last_term(&self) -> Term {
+        Term(self.node.log_end().term)
+    }
+
     /// Returns the last index of the log.
     pub fn last_index(&self) -> Index {
         Index(self.node.last_index())
