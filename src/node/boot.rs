@@ -7,11 +7,12 @@ use std::{
 };
 
 use super::{
-    force_new_cluster,
+    force_new_cluster::{self, ForceError, MemberFiles},
     root_password::{self, RootPasswordError},
 };
 
 use crate::{
+    clock::wall_clock,
     command::PasswordHash,
     config::Config,
     memory::LoadGuard,
@@ -20,12 +21,10 @@ use crate::{
     storage::{
         data_dir::{DataDir, DataDirError},
         disk::{Disk, DiskError, PinnedDisk, RealDisk},
-        fingerprints::Fingerprints,
         known_peers::KnownPeers,
         member_init::{self, MemberInitError},
         mvcc::{Member, State},
         recovery::{self, Recovered, RecoveryError, Stage},
-        roster::HistoryStage,
         snapshot::SnapshotDir,
         wal::{Wal, WalError, WalMeta, WalOptions},
     },
@@ -61,12 +60,9 @@ pub enum BootError {
     /// The WAL disappeared during startup.
     #[error("the WAL of {} disappeared during startup", .0.display())]
     NoMember(PathBuf),
-    /// `force-new-cluster` is set on a member that is waiting for its first snapshot.
-    #[error(
-        "this member has never received the cluster's data, so use force-new-cluster on another \
-         one; if it was adopted from etcd, `callboard revert-adoption` brings etcd's data back"
-    )]
-    NothingToForce,
+    /// `force-new-cluster` cannot be carried out.
+    #[error(transparent)]
+    Force(#[from] ForceError),
 }
 
 /// A locked data directory, with access to its files that does not follow a later change of its path.
@@ -182,7 +178,14 @@ pub fn open(
     let WalMeta { cluster_id, member_id, .. } = recovered.meta;
     let mut known_peers = open_known_peers(&locked, member_id)?;
     if config.force_new_cluster {
-        force_single_member(&mut recovered, &mut wal, &mut known_peers)?;
+        let files = MemberFiles {
+            disk,
+            snapshots: &snapshots,
+            wal: &mut wal,
+            known_peers: &mut known_peers,
+        };
+        force_new_cluster::force(&mut recovered, files, wall_clock())?;
+        remove_old_snapshots(config, &snapshots);
     }
     let identity = MemberIdentity { cluster_id, member_id, name: config.name.clone() };
     let root_password =
@@ -260,27 +263,14 @@ fn open_known_peers(locked: &LockedDir, own: MemberId) -> Result<KnownPeers, Dis
     Ok(known_peers)
 }
 
-/// Carries out `--force-new-cluster`, and updates the records of the member's history to match.
-fn force_single_member(
-    recovered: &mut Recovered,
-    wal: &mut Wal,
-    known_peers: &mut KnownPeers,
-) -> Result<(), BootError> {
-    let own = recovered.meta.member_id;
-    if recovered.state.members().is_empty() {
-        return Err(BootError::NothingToForce);
+/// Applies `max-snapshots`. Each forced startup writes a snapshot, so a restart loop would otherwise fill
+/// the disk.
+fn remove_old_snapshots(config: &Config, snapshots: &SnapshotDir) {
+    if config.max_snapshots > 0
+        && let Err(error) = snapshots.retain(config.max_snapshots)
+    {
+        tracing::warn!(%error, "cannot remove old snapshots; will retry after the next one");
     }
-    if recovered.state.members().len() > 1 || !recovered.entries.is_empty() {
-        // They may describe entries that are about to be discarded, or that only peers have.
-        known_peers.record_fingerprints(&Fingerprints::default())?;
-    }
-    known_peers.record_orphans(recovered.state.membership().replicas().filter(|&id| id != own))?;
-    force_new_cluster::force(recovered, wal, own)?;
-    // The disk may be full, and only a lone founder needs the record.
-    if recovered.meta.voters == [own] {
-        known_peers.set_stage(HistoryStage::Forced)?;
-    }
-    Ok(())
 }
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {

@@ -65,7 +65,7 @@ impl Fingerprints {
     }
 
     /// Records an entry of this member's own log. A committed one replaces whatever contradicts it,
-    /// such as the entries that `force-new-cluster` has discarded.
+    /// such as the entries that only the members removed by `force-new-cluster` had.
     pub fn record(&mut self, own: Fingerprint) {
         if own.is_committed {
             let fits = |entry: Position| own.entries().into_iter().all(|it| is_ordered(it, entry));

@@ -37,7 +37,7 @@ pub enum TokenEvent {
 }
 
 /// Retains a proposal if it is a login or a revocation.
-pub(super) fn keep(events: &mut VecDeque<TokenEvent>, proposal: Proposal) {
+pub(crate) fn keep(events: &mut VecDeque<TokenEvent>, proposal: Proposal) {
     let event = match proposal.command {
         Command::V3(V3Command {
             op: V3Op::Auth(AuthChange::Login { user, token, auth_revision }),

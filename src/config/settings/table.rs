@@ -464,7 +464,7 @@ options! {
         pub unsafe_quorum_bootstrap: bool = setting("unsafe-quorum-bootstrap", Kind::Bool, "false",
             "Start without data once a quorum has confirmed that this member's ID has never started, even with wait-for-all-founders or auto-rejoin, or when joining an existing cluster. If this member has lost its data, acknowledged writes can be lost.").not_in_etcd();
         pub force_new_cluster: bool = setting("force-new-cluster", Kind::Bool, "false",
-            "Start a new single-member cluster from this member's data, after the other members are permanently lost. Remove this option once the member has started.");
+            "Start a new single-member cluster from this member's data, after the other members are permanently lost. It keeps the member's whole log, raises the revision, and compacts the history. Remove this option once the member has started, because every startup with it does that again.");
     }
 
     WithoutEffect {

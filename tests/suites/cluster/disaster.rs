@@ -15,7 +15,8 @@ use rustix::process::Signal;
 use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE, has_started, value_of},
-    http::Request,
+    commands,
+    http::{Request, Response},
 };
 
 const FORCE: &[&str] = &["--force-new-cluster"];
@@ -29,12 +30,16 @@ fn one_of_three_members_can_continue_alone_after_a_crash() {
     cluster.agree();
     cluster.put(0, "/later", "commits the entries before it");
     cluster.agree();
-    (0..3).for_each(|n| cluster.member(n).kill());
+    cluster.member(1).kill();
+    let lost = revision_of(&cluster.put(0, "/lost", "a poller has seen this"));
+    [0, 2].into_iter().for_each(|n| cluster.member(n).kill());
 
     cluster.member(1).spawn_with(FORCE);
     cluster.member(1).wait_ready();
     assert_only_member_with_all_data(&cluster);
-    cluster.put(1, "/alone", "first");
+    assert!(revision_of(&cluster.put(1, "/alone", "first")) > lost + 1_000_000_000);
+    let poll = cluster.client(1).get(&format!("/kv/?prefix&wait&since={lost}")).unwrap();
+    assert_eq!(poll.status(), 410);
     // The flag is needed for only one startup.
     cluster.member(1).restart();
     assert_only_member_with_all_data(&cluster);
@@ -53,6 +58,10 @@ fn one_of_three_members_can_continue_alone_after_a_crash() {
     assert_eq!(cluster.get(1, "/by-the-new-one").as_deref(), Some("here"));
     assert_eq!(cluster.get(new, "/k29").as_deref(), Some("29"));
     cluster.agree();
+}
+
+fn revision_of(response: &Response) -> u64 {
+    response.header("X-Etcd-Index").unwrap().parse().unwrap()
 }
 
 fn assert_only_member_with_all_data(cluster: &Cluster) {
@@ -214,9 +223,9 @@ fn members_restored_from_an_older_copy_rejoin() {
     }
 }
 
-/// The discarded write was the first of its term, whose checksum identifies the term's leader.
+/// The uncommitted write is the first of its term, whose checksum identifies the term's leader.
 #[test]
-fn a_discarded_write_does_not_set_the_survivor_apart_later() {
+fn an_uncommitted_write_is_kept_and_does_not_set_the_survivor_apart() {
     let mut cluster = Cluster::start(3, &["--heartbeat-interval=100", "--election-timeout=1500"]);
     cluster.put(0, "/k", "v");
     let first = cluster.leader();
@@ -224,12 +233,21 @@ fn a_discarded_write_does_not_set_the_survivor_apart_later() {
     cluster.get((first + 1) % 3, "/k"); // waits until the new leader has committed its empty entry
     let survivor = cluster.leader();
     cluster.member(3 - first - survivor).kill();
-    let write = Request::new("PUT", "/kv/discarded").body("v");
+    let write = Request::new("PUT", "/kv/uncommitted").body("v");
     assert!(!cluster.client(survivor).send(&write).is_ok_and(|it| it.status() < 300));
+    let advice = commands::run(&cluster[survivor], "doctor");
     cluster.member(survivor).terminate();
+    // The running and the stopped member report the same last entry.
+    let report = commands::run(&cluster[survivor], "check-data-dir data");
+    let entry = report.lines().find_map(|line| line.split_once("last entry: ")).expect(&report).1;
+    let expected = format!("latest log entry: n{survivor} has {}", entry.replace(',', " and"));
+    let advice = advice.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(advice.contains(&expected), "{expected}: {advice}");
+
     cluster.member(survivor).spawn_with(FORCE);
     cluster.member(survivor).wait_ready();
     let new = cluster.join(survivor, "");
+    assert_eq!(cluster.get(new, "/uncommitted").as_deref(), Some("v"));
     cluster.put(new, "/before", "v");
     cluster.member(survivor).restart();
     cluster.put(survivor, "/after", "v");

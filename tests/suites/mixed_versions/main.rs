@@ -3,6 +3,7 @@
 mod backup;
 mod cluster_version;
 mod deployments;
+mod forced_cluster;
 mod generated;
 mod renewals;
 mod replicas;

@@ -253,6 +253,7 @@ fn a_member_without_a_quorum_continues_with_force_new_cluster() {
     member.start_callboard(&["--adopt-etcd-data", "--force-new-cluster"]);
     member.server.wait_ready();
     assert_eq!(keys(&member), expected);
+    assert_eq!(retry(&member, "kv/put", json!({"key": b64("b")}))["header"]["revision"], "3");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod buckets;
 mod credentials;
 mod destinations;
+mod forced_cluster;
 mod freshness;
 mod prefixes;
 mod restore_points;
