@@ -100,7 +100,7 @@ const SERVE_OTHER_OPTIONS: &str = "`callboard serve --help` lists all options, i
     mailbox sizes, authentication and limits.";
 
 /// Names that users may try, such as the commands of etcdctl v2, each with its equivalent.
-const SYNONYMS: [(&[&str], &str); 15] = [
+const SYNONYMS: [(&[&str], &str); 12] = [
     (&["set", "mk", "update", "create", "add", "write"], "put"),
     (&["rm", "rmdir", "delete", "remove", "unset"], "del"),
     (&["cat", "read", "show"], "get"),
@@ -113,9 +113,6 @@ const SYNONYMS: [(&[&str], &str); 15] = [
     (&["versions", "blame", "changes"], "history"),
     (&["init", "bootstrap", "install"], "setup"),
     (&["login", "connect", "use"], "context"),
-    (&["backup-now"], "backup now"),
-    (&["backup-compare"], "backup verify"),
-    (&["backup-restore-prefix"], "backup restore --only PREFIX"),
 ];
 
 /// Returns the definitions of all server and client commands.
@@ -351,9 +348,6 @@ mod tests {
             assert!(status == 2 && error.contains(expected), "{error}");
         }
         let all = all_commands();
-        for (_, path) in SYNONYMS {
-            let mut names = path.split(' ').take_while(|word| !word.starts_with("--"));
-            assert!(names.try_fold(&all, Command::find_subcommand).is_some(), "{path}");
-        }
+        assert!(SYNONYMS.iter().all(|(_, command)| all.find_subcommand(command).is_some()));
     }
 }

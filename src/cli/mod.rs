@@ -182,15 +182,12 @@ fn run_tool(
     environment: &[(OsString, OsString)],
     streams: &mut StdStreams<'_>,
 ) -> u8 {
-    let args: Vec<OsString> = ["callboard".into(), name.into()].into_iter().chain(args).collect();
-    let matches = Tool::command().try_get_matches_from(&args);
+    let args = ["callboard".into(), name.into()].into_iter().chain(args);
+    let matches = Tool::command().try_get_matches_from(args);
     let (tool, matches) = match matches.and_then(|it| Ok((Tool::from_arg_matches(&it)?, it))) {
         Ok(parsed) => parsed,
         Err(error) if error.use_stderr() => {
-            let is_misplaced =
-                error.kind() == ErrorKind::UnknownArgument && args.iter().any(|arg| arg == "--");
-            let hint = if is_misplaced { "; options cannot follow `--`" } else { "" };
-            streams.print_error(format_args!("{name}: {}{hint}", usage_error(name, &error)));
+            streams.print_error(format_args!("{name}: {}", usage_error(name, &error)));
             return ExitStatus::Usage.code();
         }
         Err(help) => {
@@ -459,19 +456,6 @@ mod tests {
     fn the_help_command_prints_the_full_help() {
         for (command, text) in [("render", "keys("), ("get", "--min-mod-rev")] {
             assert!(run_with(&["help", command]).1.contains(text), "{command}");
-        }
-    }
-
-    #[test]
-    fn former_forms_of_backup_commands_lead_to_the_current_ones() {
-        for (line, hint) in [
-            ("backup-now", "did you mean backup now?"),
-            ("--endpoints a:1 backup-compare 1 2", "did you mean backup verify?"),
-            ("backup-restore-prefix file", "did you mean backup restore --only PREFIX?"),
-            ("backup restore --only /a -- --dry-run", "options cannot follow `--`"),
-        ] {
-            let (code, _, err) = run_with(&line.split(' ').collect::<Vec<_>>());
-            assert!(code == 2 && err.contains(hint), "{line}: {err}");
         }
     }
 

@@ -65,12 +65,6 @@ fn assert_only_first_is_valid(server: &Server, tokens: &[String; 4]) {
     assert_eq!(tokens.each_ref().map(status), [200, 401, 401, 401]);
 }
 
-/// Raises the cluster version, as soon as the leader has met all members.
-fn raise_cluster_version(server: &Server) {
-    let status = || call(server, ROOT, "clusterversion/raise", &json!({})).status();
-    poll(WAIT, || (status() == 200).then_some(())).expect("the version is raised");
-}
-
 fn take_snapshot(server: &Server) {
     let before = server.log().matches("saved snapshot").count();
     server.signal(Signal::USR1);
@@ -115,7 +109,6 @@ fn a_revoked_token_stays_invalid_on_every_member() {
     let (follower, laggard) = ((leader + 1) % 3, (leader + 2) % 3);
     enable_auth(&cluster[leader], &["ann"]);
     let [revoked, other] = [(); 2].map(|()| log_in(&cluster[laggard], "ann"));
-    raise_cluster_version(&cluster[leader]);
     cluster.member(laggard).kill();
     let response = call(&cluster[leader], &revoked, "tokens/revoke", &json!({"token": revoked}));
     assert!(response.text().contains(r#""revoked":true"#), "{}", response.text());
@@ -141,7 +134,6 @@ fn a_revoked_token_stays_invalid_on_every_member() {
 fn a_revocation_survives_restarts() {
     let mut server = Server::start(&[FAST_BCRYPT]);
     enable_auth(&server, &["ann"]);
-    raise_cluster_version(&server);
     let tokens = [(); 2].map(|()| log_in(&server, "ann"));
     as_root(&server, "tokens/revoke", &json!({"token": tokens[0]}));
     for has_snapshot in [false, true] {
