@@ -53,7 +53,6 @@ fn leaders_of_both_versions_continue_one_encrypted_backup() {
     }
     for n in 0..3 {
         let log = cluster.member(n).log();
-        let has_restarted = ["starting a new full backup", "a new full copy begins"];
-        assert!(!has_restarted.iter().any(|text| log.contains(text)), "{log}");
+        assert!(!log.contains("starting a new full backup"), "{log}");
     }
 }

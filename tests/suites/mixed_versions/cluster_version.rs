@@ -1,6 +1,6 @@
 //! Which clusters get the latest cluster version, and what it means for the previous release.
 
-use std::fs;
+use std::{fs, path::Path, process::Command};
 
 use serde_json::{Value, json};
 use test_support::commands::{expect, run, upgrade, wait_for};
@@ -9,9 +9,7 @@ use test_support::{cluster::Cluster, http::Request, server::Server};
 use super::{CURRENT, previous_release};
 
 /// Gives anonymous v2 clients the keys below `/team/`.
-const TEAM_ROLE: [&str; 7] = [
-    "put /team secret",
-    "put /team/a 1",
+const TEAM_ROLE: [&str; 5] = [
     "user add root:pw",
     "user grant-role root root",
     "role add guest",
@@ -19,30 +17,54 @@ const TEAM_ROLE: [&str; 7] = [
     "auth enable",
 ];
 
-/// Returns a stopped member whose data the previous release wrote at cluster version 0.4.
-fn single_member_at_old_version(flags: &[&str]) -> Server {
+/// Returns a cluster at version 0.5, whose members 0 and 1 run the previous release. That release
+/// goes no further until the third founder has started.
+pub fn without_last_founder(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::stopped(3, flags);
-    // The version is not raised before the third founder has started.
     for member in &mut cluster[..2] {
         member.set_binary(&previous_release());
         member.spawn();
     }
-    cluster[0].wait_ready();
-    let mut server = cluster.into_members().swap_remove(0).alone();
+    cluster[..2].iter_mut().for_each(Server::wait_ready);
+    wait_for(&cluster[0], "cluster-version status", "is 0.5");
+    cluster
+}
+
+/// Returns a single member of the previous release, at cluster version 0.5 or 0.10.
+fn previous_member_at(version: &str) -> Server {
+    let flags = ["--bcrypt-cost=4"];
+    if version == "0.10" {
+        let mut server = Server::prepare(&flags);
+        server.set_binary(&previous_release());
+        return server.started();
+    }
+    let mut server = without_last_founder(&flags).into_members().swap_remove(0).alone();
     server.kill();
     server.spawn_with(&["--force-new-cluster"]);
     server.wait_ready();
-    server.kill();
     server
+}
+
+/// Restores a snapshot with `binary`, and starts that on the result.
+fn restore(server: &mut Server, binary: &Path, snapshot: &str) {
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    let mut restore = Command::new(binary);
+    restore.env_clear().current_dir(server.dir()).args(["restore", snapshot]);
+    let output = restore.arg(server.data_dir()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    server.set_binary(binary);
+    server.restart();
 }
 
 #[test]
 fn a_new_cluster_is_raised_without_its_last_founder() {
-    for (binary, version) in [(CURRENT.into(), "0.10"), (previous_release(), "0.5")] {
+    for (binary, version) in [(CURRENT.into(), "0.11"), (previous_release(), "0.10")] {
         let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
         (0..2).for_each(|n| cluster.member(n).spawn());
         cluster.put(0, "/team", "secret");
-        for line in &TEAM_ROLE[2..] {
+        wait_for(&cluster[0], "cluster-version status", "is 0.10");
+        for line in TEAM_ROLE {
             run(&cluster[0], line);
         }
         cluster.member(2).set_binary(&binary);
@@ -55,103 +77,86 @@ fn a_new_cluster_is_raised_without_its_last_founder() {
 }
 
 #[test]
-fn upgraded_and_restored_clusters_raise_themselves_and_can_go_back() {
-    let mut server = single_member_at_old_version(&[]);
-    server.restart();
-    expect(&server, "put /web owner", "OK");
-    expect(&server, "cluster-version status", "is 0.4");
-    expect(&server, "snapshot save 0.4.db", "saved");
-    let restore = |server: &mut Server, file: &str| {
-        server.kill();
-        fs::remove_dir_all(server.data_dir()).unwrap();
-        server.set_binary(CURRENT.as_ref());
-        run(server, &format!("restore {file} {}", server.data_dir().display()));
-        server.restart();
-    };
-    for is_restored in [false, true] {
-        if is_restored {
-            restore(&mut server, "0.5.db");
-        } else {
-            upgrade(&mut server);
-        }
-        wait_for(&server, "cluster-version status", "is 0.5");
-        assert!(server.terminate().success());
-        server.set_binary(&previous_release());
-        server.restart();
-        expect(&server, "cluster-version status", "is 0.5");
-        expect(&server, "get /web", "owner");
-        expect(&server, "snapshot save 0.5.db", "saved");
-    }
-    // Like etcd's data, this has never been at a version that the previous release starts with.
-    restore(&mut server, "0.4.db");
-    wait_for(&server, "cluster-version status", "is 0.10");
+fn only_an_operator_raises_an_upgraded_cluster() {
+    let mut cluster = without_last_founder(&[]);
+    upgrade(&mut cluster[0]);
+    expect(&cluster[0], "cluster-version raise --yes", "n1 runs 0.10.0");
+    upgrade(&mut cluster[1]);
+    // This founder starts with the initial state, as in a new cluster.
+    cluster[2].restart();
+    expect(&cluster[2], "cluster-version status", "is 0.5");
+    let deployment = "put /a 1 --applied-by=all --revert-on-failure";
+    expect(&cluster[2], deployment, "cluster-version raise");
+    wait_for(&cluster[2], "doctor", "Version 0.10 enables `--revert-on-failure`");
+    wait_for(&cluster[2], "cluster-version raise --yes", "The cluster version is 0.11");
+    cluster.agree();
 }
 
 #[test]
-fn a_token_is_not_revoked_while_the_cluster_can_go_back() {
-    let mut server = Server::prepare(&["--bcrypt-cost=4"]);
-    server.set_binary(&previous_release());
-    server.restart();
-    for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
-        run(&server, line);
+fn upgraded_and_restored_clusters_can_go_back_until_they_are_raised() {
+    let (current, previous) = (Path::new(CURRENT), previous_release());
+    for version in ["0.5", "0.10"] {
+        let mut server = previous_member_at(version);
+        let check = |server: &Server| {
+            expect(server, "cluster-version status", &format!("is {version}"));
+            expect(server, "get /web", "owner");
+        };
+        let go_back = |server: &mut Server| {
+            check(server);
+            assert!(server.terminate().success());
+            server.set_binary(&previous);
+            server.restart();
+            check(server);
+        };
+        upgrade(&mut server);
+        expect(&server, "put /web owner", "OK");
+        expect(&server, "snapshot save upgraded.db", "saved");
+        go_back(&mut server);
+        restore(&mut server, &previous, "upgraded.db");
+        check(&server);
+        restore(&mut server, current, "upgraded.db");
+        go_back(&mut server);
+
+        upgrade(&mut server);
+        let advice = run(&server, "doctor");
+        assert!(advice.contains("can be raised to 0.11"), "{advice}");
+        assert_eq!(advice.contains("--revert-on-failure"), version == "0.5", "{advice}");
+        expect(&server, "cluster-version raise --yes", "is 0.11");
+        expect(&server, "snapshot save raised.db", "saved");
+        let mut command = Command::new(&previous);
+        command.env_clear().current_dir(server.dir()).args(["restore", "raised.db", "rejected"]);
+        let output = command.output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("reads up to version 5"), "{error}");
     }
-    upgrade(&mut server);
-    let login =
-        Request::new("POST", "/v3/auth/authenticate").body(r#"{"name":"root","password":"pw"}"#);
-    let login: Value = serde_json::from_slice(&server.client().send(&login).unwrap().body).unwrap();
-    let token = login["token"].as_str().expect("a token");
-    let revoke = Request::new("POST", "/v3/tokens/revoke").header("Authorization", token);
-    let revoke = revoke.body(json!({ "token": token }).to_string());
-    // The second request shows that the token is still valid.
-    for _ in 0..2 {
-        let response = server.client().send(&revoke).unwrap();
-        assert!(
-            response.status() == 200 && !response.text().contains("revoked"),
-            "{}",
-            response.text()
-        );
-    }
-    assert!(server.terminate().success());
-    server.set_binary(&previous_release());
-    server.restart();
-    expect(&server, "--user=root:pw put /web owner", "OK");
 }
 
 #[test]
-fn doctor_names_the_keys_that_old_permissions_expose() {
-    let mut server = single_member_at_old_version(&["--bcrypt-cost=4"]);
-    server.restart();
+fn the_previous_release_keeps_a_token_revoked_at_the_lowest_version() {
+    let mut server = previous_member_at("0.5");
     for line in TEAM_ROLE {
         run(&server, line);
     }
     upgrade(&mut server);
-    let send = |method, query: &str| {
-        server.client().send(&Request::new(method, &format!("/v2/keys/team/?{query}"))).unwrap()
+    let post = |server: &Server, route: &str, token: Option<&str>, body: Value| {
+        let request = Request::new("POST", &format!("/v3/{route}")).body(body.to_string());
+        let request =
+            token.into_iter().fold(request, |it, token| it.header("Authorization", token));
+        server.client().send(&request).unwrap()
     };
-    let repair = "role grant-permission guest readwrite /team/ /team0";
-    assert_eq!(send("GET", "").status(), 200);
-    wait_for(&server, "--user=root:pw doctor", "can use the key /team through");
-    wait_for(&server, "--user=root:pw doctor", repair);
-    run(&server, &format!("--user=root:pw {repair}"));
-    assert!(!run(&server, "--user=root:pw doctor").contains("can use the key"));
-    for (method, query) in [
-        ("GET", ""),
-        ("GET", "recursive=true"),
-        ("PUT", "value=x"),
-        ("PUT", "dir=true"),
-        ("PUT", "prevValue=guess&value=x"),
-        ("DELETE", "recursive=true"),
-    ] {
-        assert_eq!(send(method, query).status(), 401, "{method} {query}");
+    let [revoked, kept] = [(); 2].map(|()| {
+        let root = json!({ "name": "root", "password": "pw" });
+        let login = post(&server, "auth/authenticate", None, root);
+        let login: Value = serde_json::from_slice(&login.body).unwrap();
+        login["token"].as_str().expect("a token").to_owned()
+    });
+    let response = post(&server, "tokens/revoke", Some(&kept), json!({ "token": revoked }));
+    assert!(response.text().contains(r#""revoked":true"#), "{}", response.text());
+    // After a kill, the log still has the logins.
+    server.kill();
+    server.set_binary(&previous_release());
+    server.restart();
+    for (token, status) in [(&kept, 200), (&revoked, 401)] {
+        assert_eq!(post(&server, "auth/user/list", Some(token), json!({})).status(), status);
     }
-    assert!(send("GET", "wait=true&recursive=true&waitIndex=2").text().contains("/team/a"));
-
-    // The directory remains the role's own, whether or not there is a key.
-    expect(&server, "--user=root:pw del /team", "1");
-    assert_eq!(send("PUT", "value=x").status(), 401);
-    assert_eq!(send("PUT", "dir=true&prevExist=true&ttl=600").status(), 200);
-    expect(&server, "--user=root:pw put /team secret", "OK");
-    assert!(send("GET", "recursive=true").text().contains("/team/a"));
-    assert_eq!(send("DELETE", "recursive=true").status(), 200);
-    expect(&server, "--user=root:pw get /team", "secret");
 }

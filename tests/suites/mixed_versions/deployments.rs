@@ -2,7 +2,9 @@
 
 use std::{fs, path::Path, process::Command};
 
-use test_support::{clock::poll, cluster::SETTLE, process::Process, programs::previous_release};
+use test_support::{
+    clock::poll, cluster::SETTLE, commands::wait_for, process::Process, programs::previous_release,
+};
 
 use super::{CURRENT, start_cluster};
 
@@ -28,6 +30,7 @@ fn each_version_confirms_and_rejects_through_the_other() {
         )
     };
     let current = Path::new(CURRENT);
+    wait_for(&cluster[0], "cluster-version status", "is 0.10");
     cluster.put(0, "/app/port", "1");
     fs::write(dir.join("port.j2"), "{{ key('/app/port') | int }}").unwrap();
     let _watchers = [(current, 0, "new"), (&release, 1, "old")].map(|(binary, member, name)| {
@@ -39,8 +42,11 @@ fn each_version_confirms_and_rejects_through_the_other() {
         let is_settled = || run(binary, member, "watchers /app/").1.contains("Named: 2 applied");
         let put = |value: &str| {
             assert!(poll(SETTLE, || is_settled().then_some(())).is_some());
-            let revert = if binary == current { "" } else { " --revert-on-failure" };
-            run(binary, member, &format!("put /app/port {value} --applied-by=all{revert}"))
+            run(
+                binary,
+                member,
+                &format!("put /app/port {value} --applied-by=all --revert-on-failure"),
+            )
         };
         let (is_success, output) = put(&port.to_string());
         assert!(is_success && output.contains("applied by 2 watchers"), "{output}");
@@ -49,13 +55,7 @@ fn each_version_confirms_and_rejects_through_the_other() {
         }
         let (is_success, output) = put("http");
         assert!(!is_success && output.contains("was rejected"), "{output}");
-        assert_eq!(output.contains("reverted: "), binary != current, "{output}");
-        cluster.put(0, "/app/port", &port.to_string());
-    }
-    for member in [0, 1] {
-        let (is_success, output) =
-            run(current, member, "put /app/port 9 --applied-by=all --revert-on-failure");
-        assert!(!is_success && output.contains("cluster-version raise"), "{output}");
-        assert_eq!(cluster.get(0, "/app/port").unwrap(), "4");
+        assert!(output.contains("reverted"), "{output}");
+        assert_eq!(cluster.get(member, "/app/port").unwrap(), port.to_string());
     }
 }

@@ -16,7 +16,7 @@ use test_support::random::Random;
 use test_support::server::Server;
 
 use super::requests::{self, base64, post};
-use super::{move_leader, previous_release};
+use super::{CURRENT, cluster_version::without_last_founder, move_leader, previous_release};
 
 const COMMANDS_PER_SEED: usize = 60;
 
@@ -74,27 +74,25 @@ fn assert_equal_hashes(cluster: &Cluster, user: Option<&User>, seed: u64) {
     assert!(are_equal.is_some(), "the hashes after seed {seed}: {:?}", [0, 1, 2].map(hash));
 }
 
-/// This build replays the log that the previous release has applied at version 0.4.
 #[test]
-fn both_releases_apply_commands_alike_at_the_old_cluster_version() {
-    let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
-    cluster.iter_mut().for_each(|member| member.set_binary(&previous_release()));
-    cluster[..2].iter_mut().for_each(Server::spawn);
-    cluster[..2].iter_mut().for_each(Server::wait_ready);
-    // Founders of that release that restart before all have met leave the version unchanged.
-    cluster.iter_mut().for_each(Server::kill);
+fn both_releases_apply_commands_alike_at_the_lowest_cluster_version() {
+    let mut cluster = without_last_founder(&["--bcrypt-cost=4"]);
+    // Founders that restart before all have met leave the version unchanged.
+    cluster[..2].iter_mut().for_each(Server::kill);
+    cluster[1].set_binary(CURRENT.as_ref());
     let mut cluster = cluster.started();
-    let users = apply_generated_commands(&mut cluster, "is 0.4");
-    upgrade(&mut cluster[2]);
-    wait_for(&cluster[0], "--user=root:pass cluster-version status", "is 0.5");
+    let users = apply_generated_commands(&mut cluster, "is 0.5");
+    // This build replays the log that the previous release has applied.
+    upgrade(&mut cluster[0]);
+    wait_for(&cluster[0], "--user=root:pass cluster-version raise --yes", "is 0.11");
     assert_equal_hashes(&cluster, users.first(), u64::MAX);
 }
 
 #[test]
-fn both_releases_apply_commands_alike_at_the_latest_cluster_version() {
+fn both_releases_apply_commands_alike_at_the_latest_shared_cluster_version() {
     let mut cluster = Cluster::stopped(3, &["--bcrypt-cost=4"]);
     cluster.member(0).set_binary(&previous_release());
-    apply_generated_commands(&mut cluster.started(), "is 0.5");
+    apply_generated_commands(&mut cluster.started(), "is 0.10");
 }
 
 /// Member 0 leads first, and then member 1. The last third has authentication, with the returned users.

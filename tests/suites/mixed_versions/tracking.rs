@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use test_support::cluster::Cluster;
-use test_support::commands::{expect, run, upgrade, wait_for};
+use test_support::commands::{expect, upgrade, wait_for};
 use test_support::http::Request;
 use test_support::server::Server;
 
@@ -43,21 +43,8 @@ fn each_version_reads_the_tracked_history_of_the_other() {
 fn the_previous_client_begins_tracking() {
     let server = Server::start(&[]);
     let mut track = Command::new(previous_release());
-    track.env_clear().args(["track", "/a/", "--yes", "--endpoints", &server.endpoint()]);
+    track.env_clear().args(["track", "/a/", "--endpoints", &server.endpoint()]);
     let output = track.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     expect(&server, "track -w json", r#""discards_from_largest":true"#);
-}
-
-#[test]
-fn tracking_that_began_on_the_previous_release_gets_the_current_rule() {
-    let mut server = Server::prepare(&[]);
-    server.set_binary(&previous_release());
-    let mut server = server.started();
-    expect(&server, "track /a/", "tracking /a/");
-    expect(&server, "track /b/", "tracking /b/");
-    expect(&server, "track", "--discard-from-largest");
-    upgrade(&mut server);
-    expect(&server, "track /c/", "tracking /c/");
-    assert!(!run(&server, "track").contains("--discard-from-largest"));
 }

@@ -8,9 +8,16 @@ use std::{
     process::Command,
 };
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use callboard::types::Version;
 use serde_json::Value;
-use test_support::{golden, programs, server::Server};
+use test_support::{
+    commands::{expect, run, wait_for},
+    golden,
+    http::Request,
+    programs,
+    server::Server,
+};
 
 const DUMP_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/scripts/dump-member");
 /// The only recording without backups. Its v2 keys begin to expire in 2029.
@@ -86,6 +93,17 @@ fn assert_same(path: &str, found: &Value, expected: &Value) {
     assert_eq!(found, expected, "{path}");
 }
 
+/// Checks that a member has the cluster version of its recording, or `initial` if that has none.
+fn assert_cluster_version(server: &Server, recording: &Path, initial: &str) {
+    let release = Version::parse(recording.file_name().unwrap().to_str().unwrap());
+    let version = match release.unwrap_or_default().1 {
+        ..5 => initial.to_owned(),
+        5..10 => "0.5".to_owned(),
+        minor => format!("0.{minor}"),
+    };
+    wait_for(server, "--user=root:secret cluster-version status", &format!("is {version}\n"));
+}
+
 /// Restores one of the two backups of each release, and compares the result.
 fn assert_backups_restore(flags: &[&str]) {
     for recording in recordings().iter().filter(|path| !path.ends_with(EARLY)) {
@@ -93,7 +111,10 @@ fn assert_backups_restore(flags: &[&str]) {
         let mut restore = programs::callboard_command();
         restore.args(["backup", "restore", "--data-dir=data", "--bump-revision=0"]).args(flags);
         succeed(restore.current_dir(server.dir()));
-        assert_contents(&server.started(), recording, true);
+        let server = server.started();
+        assert_contents(&server, recording, true);
+        // Like etcd's data, data from before cluster version 0.5 has no way back to keep.
+        assert_cluster_version(&server, recording, "0.11");
     }
 }
 
@@ -105,6 +126,7 @@ fn the_data_directory_of_each_release_opens_whole() {
         server.spawn_with_variables(&variables);
         server.wait_ready();
         assert_contents(&server, &recording, false);
+        assert_cluster_version(&server, &recording, "0.5");
     }
 }
 
@@ -116,4 +138,51 @@ fn the_plain_backup_of_each_release_restores_whole() {
 #[test]
 fn the_encrypted_backup_of_each_release_restores_whole() {
     assert_backups_restore(&["--from=encrypted", "--key-file=backup.key"]);
+}
+
+/// The recorded role `apps` has the prefix `/app/`, from before cluster version 0.5.
+#[test]
+fn doctor_names_the_keys_that_old_permissions_expose() {
+    let server = prepare(&golden::path("released").join("0.4.0/data.tar.xz"));
+    let server = server.with(["--bcrypt-cost=4"]).started();
+    let root = |line: &str| format!("--user=root:secret {line}");
+    let bob = format!("Basic {}", BASE64_STANDARD.encode("bob:pw"));
+    let send = |method, query: &str| {
+        let request = Request::new(method, &format!("/v2/keys/app/?{query}"));
+        server.client().send(&request.header("Authorization", &bob)).unwrap()
+    };
+    for line in ["user add bob:pw", "user grant-role bob apps", "put /app secret"] {
+        run(&server, &root(line));
+    }
+    let exposed = send("GET", "");
+    assert!(exposed.text().contains("secret"), "{}", exposed.text());
+    let revision = exposed.header("X-Etcd-Index").unwrap();
+    expect(&server, &root("put /app/a 1"), "OK");
+
+    let repair = "role grant-permission apps readwrite /app/ /app0";
+    wait_for(&server, &root("doctor"), "can use the key /app through");
+    wait_for(&server, &root("doctor"), repair);
+    run(&server, &root(repair));
+    assert!(!run(&server, &root("doctor")).contains("can use the key"));
+    for (method, query) in [
+        ("GET", ""),
+        ("GET", "recursive=true"),
+        ("PUT", "value=x"),
+        ("PUT", "dir=true"),
+        ("PUT", "prevValue=guess&value=x"),
+        ("DELETE", "recursive=true"),
+    ] {
+        assert_eq!(send(method, query).status(), 401, "{method} {query}");
+    }
+    let watch = format!("wait=true&recursive=true&waitIndex={revision}");
+    assert!(send("GET", &watch).text().contains("/app/a"));
+
+    // The directory remains the role's own, whether or not there is a key.
+    expect(&server, &root("del /app"), "1");
+    assert_eq!(send("PUT", "value=x").status(), 401);
+    assert_eq!(send("PUT", "dir=true&prevExist=true&ttl=600").status(), 200);
+    expect(&server, &root("put /app secret"), "OK");
+    assert!(send("GET", "recursive=true").text().contains("/app/a"));
+    assert_eq!(send("DELETE", "recursive=true").status(), 200);
+    expect(&server, &root("get /app"), "secret");
 }
