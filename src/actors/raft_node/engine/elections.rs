@@ -143,6 +143,18 @@ impl RaftEngine {
         self.node.log_end().term > 0 // with an empty log the crate would grant it
     }
 
+    /// Makes the crate report its term to a candidate of an earlier one. The crate ignores such a vote
+    /// request, but rejects such a pre-vote request. It relies on the campaigns of this member to
+    /// spread the term, and a member that lacks committed entries or is not a voter has none.
+    pub(super) fn reject_outdated_vote_request(&self, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgRequestVote
+            && message.term < self.node.term()
+            && self.leader().is_none()
+        {
+            message.set_msg_type(MessageType::MsgRequestPreVote);
+        }
+    }
+
     /// Passes a message to the crate, which restarts the election timer for every higher term.
     /// Without pre-vote, a candidate with a short log and a fast clock could thereby keep the
     /// electable members from ever campaigning, so a rejected request leaves the timer running.

@@ -411,6 +411,7 @@ impl RaftEngine {
         if let Verdict::LostTail { commit } = verdict {
             return self.request_lost_tail(&message, commit);
         }
+        self.reject_outdated_vote_request(&mut message);
         if !self.sends_lost_entries(&message)
             && self.limit_vote(&mut message)
             && self.admit_vote_request(&message)

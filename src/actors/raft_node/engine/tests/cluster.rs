@@ -41,6 +41,8 @@ pub struct Cluster {
     membership: Arc<Membership>,
     catch_up_entries: u64,
     proposals: u64,
+    /// Applies to the members that start from now on.
+    pub pre_vote: bool,
     pub snapshots_sent: usize,
     /// Whether the sender of a snapshot learns that the upload has ended.
     pub reports_uploads: bool,
@@ -82,6 +84,7 @@ impl Cluster {
             membership,
             catch_up_entries,
             proposals: 0,
+            pre_vote: true,
             snapshots_sent: 0,
             reports_uploads: true,
             lacking: 0,
@@ -107,6 +110,7 @@ impl Cluster {
         let (membership, catch_up_entries) = (Arc::clone(&self.membership), self.catch_up_entries);
         let boot = RaftStartState {
             id,
+            pre_vote: self.pre_vote,
             catch_up_entries,
             applied,
             before,

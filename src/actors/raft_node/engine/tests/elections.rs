@@ -213,3 +213,38 @@ fn without_pre_vote_a_rejected_candidate_does_not_postpone_elections() {
     }
     assert!(last_campaign >= Some(170), "{last_campaign:?}");
 }
+
+/// A member that cannot reach the only electable one, as after its removal, has raised the term of a
+/// member with an older disk. That member never campaigns, so only its responses can spread the term.
+#[test]
+fn without_pre_vote_a_candidate_learns_the_term_of_a_member_that_cannot_campaign() {
+    for keeps_campaigning in [true, false] {
+        let mut cluster = Cluster::of(3, false, 100);
+        cluster.put(5);
+        let complete = cluster.leaders()[0];
+        let (rolled_back, outdated) = ((complete + 1) % 3, (complete + 2) % 3);
+        let disk = cluster.nodes[rolled_back].disk.clone();
+        cluster.stop(outdated);
+        cluster.put(20);
+        let before = cluster.committed();
+        cluster.stop(rolled_back);
+        cluster.stop(complete);
+
+        let ends = [complete, outdated].map(|n| n as u64 + 1);
+        cluster.is_lost = Box::new(move |it| ends.contains(&it.from) && ends.contains(&it.to));
+        cluster.pre_vote = false;
+        cluster.start(outdated);
+        cluster.run(1000);
+        cluster.start(complete);
+        cluster.run(20); // it no longer probes the others for their term
+        cluster.put_back(rolled_back, disk);
+        cluster.run(2);
+        assert!(cluster.engine(rolled_back).term().0 > cluster.engine(complete).term().0 + 30);
+        if !keeps_campaigning {
+            cluster.stop(outdated);
+        }
+        cluster.run(100);
+        cluster.stop(outdated);
+        cluster.check_whole(before, &format!("keeps campaigning: {keeps_campaigning}"));
+    }
+}
