@@ -64,8 +64,6 @@ pub struct Links {
     pub lost: u64,
     pub twice: u64,
     pub late: u64,
-    /// Removed members, each with a member that told it so.
-    pub told: BTreeSet<(usize, usize)>,
 }
 
 impl Links {
@@ -81,7 +79,6 @@ impl Links {
             lost: 0,
             twice: 0,
             late: 0,
-            told: BTreeSet::new(),
         }
     }
 
@@ -242,10 +239,7 @@ impl World {
 
     /// A removed member learns that it is removed from those who know, and stops.
     fn tell_removed(&mut self, removed: usize, by: usize) {
-        if self.links.is_cut(by, removed) || !self.links.told.insert((removed, by)) {
-            return;
-        }
-        if self.members[removed].run.is_some() {
+        if !self.links.is_cut(by, removed) && self.members[removed].run.is_some() {
             self.trace.line(self.now, || format!("{} hears that it is removed", removed + 1));
             self.stop(removed, super::plan::Stop::Process);
             self.members[removed].gone = true;
