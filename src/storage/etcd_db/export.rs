@@ -84,6 +84,11 @@ fn fill(
         let mut last: Vec<_> = last.iter().map(RevisionRow::of).collect();
         last.extend(v3::compacted_deletions(state));
         last.sort_by_key(|row| row.sub);
+        if state.oldest_watchable() > state.compacted {
+            // Without this row, a reader would take the puts for all changes of the revision.
+            let sub = last.last().map_or(0, |row| row.sub.saturating_add(1));
+            last.push(RevisionRow { revision: state.compacted, sub, key: b"", written: None });
+        }
         let mut rows =
             preloaded(earlier).map(RevisionRow::of).chain(last).chain(v3::later_rows(state));
         rows.try_for_each(|row| {

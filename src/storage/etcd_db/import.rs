@@ -11,7 +11,7 @@ use super::{
     error::{EtcdDbError, ItemError},
     messages::{self, Lease},
     name,
-    replay::Replay,
+    replay::{Origin, Replay},
 };
 use crate::{
     command::{PasswordHash, Permission},
@@ -96,7 +96,7 @@ pub(super) fn load_state(
         auth: Arc::new(auth(database)?),
         ..State::bootstrap(Vec::new())
     };
-    let mut replay = Replay::new(state, time, BTreeMap::new());
+    let mut replay = Replay::new(state, time, Origin::Etcd);
     rows(database, &mut replay, on_row)?;
     Ok(replay.finish())
 }
@@ -148,7 +148,7 @@ fn load_exported(
     if state.compacted > expected {
         return Err(EtcdDbError::Revision { found: state.compacted, expected });
     }
-    let mut replay = Replay::new(state, time, extras);
+    let mut replay = Replay::new(state, time, Origin::Callboard(extras));
     rows(database, &mut replay, &mut |_, _| ControlFlow::Continue(()))?;
     let state = replay.finish();
     if state.revision != expected {

@@ -18,6 +18,13 @@ use crate::{
     types::{LeaseId, Revision, UnixNanos},
 };
 
+/// The program that has written the rows.
+pub(super) enum Origin {
+    Etcd,
+    /// Callboard, which adds to each revision what the rows cannot hold.
+    Callboard(BTreeMap<Revision, RevisionExtras>),
+}
+
 /// Applies rows in revision order.
 pub(super) struct Replay {
     state: State,
@@ -27,17 +34,20 @@ pub(super) struct Replay {
     /// The revision of the last row, and its changes so far.
     open: Option<Revision>,
     changes: SmallVec<Change, 1>,
-    /// The changes of the compacted revision. etcd 3.6 and later keep its deletions too.
+    /// The changes of the compacted revision.
     compacted: SmallVec<Change, 1>,
+    /// Whether those may lack deletions. Only recent releases of etcd keep them, and a database does
+    /// not say which release has compacted it.
+    may_lack_deletions: bool,
 }
 
 impl Replay {
     /// Starts with a state that has leases and a compacted revision, but no keys.
-    pub fn new(
-        state: State,
-        time: UnixNanos,
-        extras: BTreeMap<Revision, RevisionExtras>,
-    ) -> Replay {
+    pub fn new(state: State, time: UnixNanos, origin: Origin) -> Replay {
+        let (extras, may_lack_deletions) = match origin {
+            Origin::Etcd => (BTreeMap::new(), state.compacted > Revision(1)),
+            Origin::Callboard(extras) => (extras, false),
+        };
         let state = State { revision: state.compacted.max(Revision(1)), ..state };
         Replay {
             state,
@@ -46,6 +56,7 @@ impl Replay {
             open: None,
             changes: SmallVec::new(),
             compacted: SmallVec::new(),
+            may_lack_deletions,
         }
     }
 
@@ -56,8 +67,11 @@ impl Replay {
         let position = parse_row_key(key).filter(|position| position.0 > Revision(1));
         let (revision, sub, deleted) = position.ok_or(ItemError::Row)?;
         // `etcdutl snapshot restore --bump-revision` bumps the revision by adding an empty row and
-        // compacting up to it.
+        // compacting up to it. An export deletes the empty key if the changes are unknown.
         if value.is_empty() && revision <= self.state.compacted {
+            if revision == self.state.compacted {
+                self.may_lack_deletions = deleted;
+            }
             return Ok(());
         }
         let row = KeyValue::decode(value).map_err(ItemError::Message)?;
@@ -68,6 +82,10 @@ impl Replay {
             let (lease, expires) = (LeaseId(0), UnixNanos(0));
             let head = KeyHead { create_revision, mod_revision, version: 1, lease, expires };
             let before = deleted.then(|| KeyRecord::new(&row.key, &[], head));
+            // etcd discards rows in order. If it has kept all up to a deletion, it has kept the rest.
+            if deleted && sub as usize == self.compacted.len() {
+                self.may_lack_deletions = false;
+            }
             self.compacted.push(Change { before, after: after.clone() });
         }
         if revision <= self.state.compacted {
@@ -143,7 +161,9 @@ impl Replay {
     pub fn finish(mut self) -> State {
         self.commit();
         // Without a record, a watch gets the puts of the compacted revision from the keys.
-        if self.compacted.iter().any(|change| change.after.is_none()) {
+        if self.may_lack_deletions {
+            self.state.forget_compacted_changes();
+        } else if self.compacted.iter().any(|change| change.after.is_none()) {
             let (revision, time, changes) = (self.state.compacted, self.time, self.compacted);
             let action = Action::of(&changes);
             let record = RevisionRecord::new(revision, time, action, changes);

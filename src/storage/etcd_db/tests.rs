@@ -224,6 +224,54 @@ fn deletions_of_the_compacted_revision_are_kept() {
     assert_eq!(changes, [(&b"b"[..], false)]);
 }
 
+/// Returns a database of etcd that is compacted at revision 3, and has kept these changes of it.
+fn database_with_compacted_changes(state: &State, subs: &[u32]) -> Vec<u8> {
+    let mut mark = Vec::new();
+    push_revision(&mut mark, Revision(3), 0);
+    let mut bytes = Vec::new();
+    let written = bolt::write(
+        |writer| {
+            writer.bucket(bucket::KEY, |rows| {
+                let is_kept =
+                    |row: &v3::RevisionRow<'_>| row.revision.0 > 2 && subs.contains(&row.sub);
+                v3::later_rows(state).filter(is_kept).try_for_each(|row| {
+                    let (mut key, mut value) = (Vec::new(), Vec::new());
+                    push_key(&mut key, &row);
+                    push_value(&mut value, &row);
+                    rows.put(&key, &value)
+                })
+            })?;
+            writer.bucket(bucket::META, |meta| meta.put(name::TO_COMPACT, &mark))
+        },
+        &mut |chunk| {
+            bytes.extend_from_slice(chunk);
+            ControlFlow::Continue(())
+        },
+    );
+    assert!(written.is_continue());
+    bytes
+}
+
+#[test]
+fn a_compacted_revision_cannot_be_watched_if_it_may_lack_deletions() {
+    let mut store = new_store();
+    let delete = V3DeleteRange { keys: keys("a..c"), ..V3DeleteRange::default() };
+    for success in [
+        vec![V3RequestOp::Put(put("a", "1")), V3RequestOp::Put(put("b", "1"))],
+        vec![V3RequestOp::Put(put("c", "1")), V3RequestOp::DeleteRange(delete)],
+    ] {
+        assert!(store.v3(V3Op::Txn(V3Txn { success, ..V3Txn::default() })).result.is_ok());
+    }
+    for (subs, oldest) in [(&[0, 1, 2][..], 3), (&[0], 4), (&[0, 2], 4), (&[], 4)] {
+        let state = read(&database_with_compacted_changes(&store.state, subs)).unwrap().state;
+        assert_eq!(state.oldest_watchable(), Revision(oldest), "{subs:?}");
+        let exported = read(&file(&state)).unwrap().state;
+        assert_eq!(exported.oldest_watchable(), Revision(oldest), "{subs:?}, exported");
+    }
+    store.compact(2).unwrap();
+    assert_eq!(read(&file(&store.state)).unwrap().state.oldest_watchable(), Revision(2));
+}
+
 #[test]
 fn users_alarms_and_directories_are_imported_unchanged() {
     let store = full_store();

@@ -58,6 +58,9 @@ impl Replay {
         let mut keys = State::bootstrap(Vec::new());
         keys.revision = index.max(Revision(1));
         keys.compacted = index;
+        if index > Revision(0) {
+            keys.forget_compacted_changes();
+        }
         let mut replay = Replay {
             keys,
             users: State::new(Vec::new()),

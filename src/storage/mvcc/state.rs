@@ -287,12 +287,18 @@ impl State {
     }
 
     /// Returns the oldest revision at which a v3 watch can start. As in etcd, that is the compacted
-    /// one, unless it was too large to keep.
+    /// one, unless its changes are unknown or were too large to keep.
     pub fn oldest_watchable(&self) -> Revision {
         match &self.compacted_record {
             Some(record) if record.is_placeholder() => self.compacted.next(),
             _ => self.compacted,
         }
+    }
+
+    /// Marks the changes of the compacted revision as unknown, so that a watch from it fails
+    /// instead of missing its deletions.
+    pub(crate) fn forget_compacted_changes(&mut self) {
+        self.compacted_record = Some(Arc::new(RevisionRecord::placeholder(self.compacted)));
     }
 
     /// Returns the records of revision `from` and later, oldest first. Omits compacted revisions.

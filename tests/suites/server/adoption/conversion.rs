@@ -2,8 +2,11 @@
 
 use std::fs;
 
+use callboard::http::v3::pb::etcdserverpb::{
+    WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+};
 use serde_json::json;
-use test_support::{http::Client, server::Server};
+use test_support::{grpc::Grpc, http::Client, server::Server};
 
 use super::{
     CALLBOARD, Member,
@@ -60,6 +63,27 @@ fn a_v3_role_named_guest_gives_no_anonymous_access() {
     assert!(as_root(&["role", "grant-permission", "guest", "read", "/app/", "--prefix"]).0);
     let (_, report) = as_root(&["doctor"]);
     assert!(report.contains("without credentials can read keys through /v2/keys"), "{report}");
+}
+
+#[test]
+fn a_watch_at_the_compacted_revision_misses_no_deletion() {
+    let mut member = Member::single(&[]);
+    put(&member, "a", "1");
+    retry(&member, "kv/deleterange", json!({"key": b64("a")})); // revision 3
+    put(&member, "a", "2");
+    retry(&member, "kv/compaction", json!({"revision": 3, "physical": true}));
+    member.server.terminate();
+    member.adopt();
+    member.server.wait_ready();
+    let grpc = Grpc::connect(member.addr());
+    let mut watch = grpc.stream("/etcdserverpb.Watch/Watch");
+    let create = WatchCreateRequest { key: "a".into(), start_revision: 3, ..<_>::default() };
+    watch.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    let mut responses = std::iter::from_fn(|| watch.recv::<WatchResponse>().unwrap());
+    let first = responses.find(|it| it.canceled || !it.events.is_empty()).unwrap();
+    // Recent releases of etcd keep the deletion.
+    let has_deletion = first.events.first().is_some_and(|event| event.r#type == 1);
+    assert!(first.compact_revision == 4 || has_deletion, "{first:?}");
 }
 
 #[test]

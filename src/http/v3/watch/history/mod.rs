@@ -69,8 +69,8 @@ impl HistoryChunk {
 }
 
 /// Returns the events of the compacted revision itself, which can still be watched, encoded as
-/// fields of a `WatchResponse`. For data imported from etcd, only its puts are available. Previous
-/// values predate the compaction and are omitted.
+/// fields of a `WatchResponse`. Without a record of the revision, its puts follow from the keys.
+/// Previous values predate the compaction and are omitted.
 pub fn events_of_compacted_revision(
     state: &State,
     keys: &KeyRange,
