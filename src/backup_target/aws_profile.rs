@@ -11,6 +11,8 @@ use std::{
 use callboard_common::{text, tls::pem};
 use object_store::{Certificate, CredentialProvider, aws::AwsCredential};
 
+use super::aws_environment::AwsEnvironment;
+
 /// The settings by which a profile obtains credentials in a way that is not supported.
 const UNSUPPORTED: [&str; 6] = [
     "role_arn",
@@ -35,6 +37,7 @@ type Profile = BTreeMap<String, String>;
 /// renewed credentials take effect even in the middle of a multipart upload.
 #[derive(Debug)]
 pub(super) struct FileCredentials {
+    aws: AwsEnvironment,
     /// The last valid credentials, which remain in use while the file is being rewritten.
     last: Mutex<Arc<AwsCredential>>,
 }
@@ -42,11 +45,12 @@ pub(super) struct FileCredentials {
 impl FileCredentials {
     /// Returns `None` if the environment provides credentials, or if the profile does not use keys
     /// from the file.
-    pub(super) fn find() -> Option<FileCredentials> {
-        if variable("AWS_ACCESS_KEY_ID").is_some() || unsupported_setting().is_some() {
+    pub(super) fn find(aws: &AwsEnvironment) -> Option<FileCredentials> {
+        if aws.variable("AWS_ACCESS_KEY_ID").is_some() || unsupported_setting(aws).is_some() {
             return None;
         }
-        Some(FileCredentials { last: Mutex::new(Arc::new(read_credentials()?)) })
+        let last = Mutex::new(Arc::new(read_credentials(aws)?));
+        Some(FileCredentials { aws: aws.clone(), last })
     }
 }
 
@@ -56,15 +60,15 @@ impl CredentialProvider for FileCredentials {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(current) = read_credentials() {
+        if let Some(current) = read_credentials(&self.aws) {
             *last = Arc::new(current);
         }
         Ok(Arc::clone(&last))
     }
 }
 
-fn read_credentials() -> Option<AwsCredential> {
-    let mut values = credentials_profile().ok()?;
+fn read_credentials(aws: &AwsEnvironment) -> Option<AwsCredential> {
+    let mut values = credentials_profile(aws).ok()?;
     Some(AwsCredential {
         key_id: values.remove("aws_access_key_id")?,
         secret_key: values.remove("aws_secret_access_key")?,
@@ -73,32 +77,34 @@ fn read_credentials() -> Option<AwsCredential> {
 }
 
 /// Returns the setting by which the profile asks for an identity that cannot be obtained.
-fn unsupported_setting() -> Option<&'static str> {
-    let profiles = [config_profile(), credentials_profile()].map(Result::unwrap_or_default);
+fn unsupported_setting(aws: &AwsEnvironment) -> Option<&'static str> {
+    let profiles = [config_profile(aws), credentials_profile(aws)].map(Result::unwrap_or_default);
     UNSUPPORTED.into_iter().find(|name| profiles.iter().any(|profile| profile.contains_key(*name)))
 }
 
 /// Fails if a shared file is not text. Ignoring the file could select another endpoint or identity.
-pub(super) fn check_encoding() -> io::Result<()> {
-    let mut errors = [config_profile(), credentials_profile()].into_iter().filter_map(Result::err);
+pub(super) fn check_encoding(aws: &AwsEnvironment) -> io::Result<()> {
+    let mut errors =
+        [config_profile(aws), credentials_profile(aws)].into_iter().filter_map(Result::err);
     errors.find(|error| error.kind() == io::ErrorKind::InvalidInput).map_or(Ok(()), Err)
 }
 
 /// Checks that a request may be sent although the credentials file has no keys. Unless variables
 /// provide them, the S3 client then uses the web identity, the container role or the instance role.
-pub(super) fn check_fallback() -> io::Result<()> {
-    let is_set = |name: &&str| variable(name).is_some();
+pub(super) fn check_fallback(aws: &AwsEnvironment) -> io::Result<()> {
+    let is_set = |name: &&str| aws.variable(name).is_some();
     let is_one_of = |name, values: &[&str]| {
-        variable(name).is_some_and(|value| values.contains(&value.to_ascii_lowercase().as_str()))
+        aws.variable(name)
+            .is_some_and(|value| values.contains(&value.to_ascii_lowercase().as_str()))
     };
     if is_set(&"AWS_ACCESS_KEY_ID")
         || is_one_of("AWS_SKIP_SIGNATURE", &["1", "true", "on", "yes", "y"])
     {
         return Ok(());
     }
-    check_encoding()?;
-    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-    check_profile_without_keys(&profile).map_err(|cause| {
+    check_encoding(aws)?;
+    let profile = aws.variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    check_profile_without_keys(aws, &profile).map_err(|cause| {
         io::Error::other(format!(
             "cannot use the AWS profile {profile:?}: {cause}; put its keys in the credentials file, \
              or remove the profile and AWS_PROFILE to use the machine's role"
@@ -117,17 +123,17 @@ pub(super) fn check_fallback() -> io::Result<()> {
 
 /// Checks that a profile exists and describes no identity. Like other AWS clients, this accepts one
 /// that only has settings such as the region.
-fn check_profile_without_keys(profile: &str) -> io::Result<()> {
+fn check_profile_without_keys(aws: &AwsEnvironment, profile: &str) -> io::Result<()> {
     let is_selected = ["AWS_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"]
         .into_iter()
-        .any(|name| variable(name).is_some());
+        .any(|name| aws.variable(name).is_some());
     let mut values = Profile::new();
-    for file in [config_profile(), credentials_profile()] {
+    for file in [config_profile(aws), credentials_profile(aws)] {
         // A service often has no access to a home directory, and then no profile was meant.
         values.extend(if is_selected { file? } else { file.unwrap_or_default() });
     }
     let has = |name: &&str| values.contains_key(*name);
-    if let Some(name) = unsupported_setting() {
+    if let Some(name) = unsupported_setting(aws) {
         Err(io::Error::other(format!("{name} is not supported and must be removed")))
     } else if ["aws_access_key_id", "aws_secret_access_key"].iter().any(has) {
         Err(io::Error::other("its keys are incomplete or in the config file"))
@@ -139,15 +145,15 @@ fn check_profile_without_keys(profile: &str) -> io::Result<()> {
 }
 
 /// Returns a setting from the config file.
-pub(super) fn setting(name: &str) -> Option<String> {
-    config_profile().ok()?.remove(name)
+pub(super) fn setting(aws: &AwsEnvironment, name: &str) -> Option<String> {
+    config_profile(aws).ok()?.remove(name)
 }
 
 /// Returns whether uploads carry a checksum. As with other S3 clients, they do unless
 /// `AWS_REQUEST_CHECKSUM_CALCULATION` or the corresponding setting is `when_required`.
-pub(super) fn has_checksums() -> io::Result<bool> {
+pub(super) fn has_checksums(aws: &AwsEnvironment) -> io::Result<bool> {
     const NAME: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
-    let value = variable(NAME).or_else(|| setting("request_checksum_calculation"));
+    let value = aws.variable(NAME).or_else(|| setting(aws, "request_checksum_calculation"));
     match value.map(|value| value.trim().to_ascii_lowercase()).as_deref() {
         None | Some("when_supported") => Ok(true),
         Some("when_required") => Ok(false),
@@ -159,8 +165,8 @@ pub(super) fn has_checksums() -> io::Result<bool> {
 }
 
 /// Returns the CA certificates in the file named by `AWS_CA_BUNDLE` or the `ca_bundle` setting.
-pub(super) fn ca_certificates() -> io::Result<Vec<Certificate>> {
-    let Some(path) = variable("AWS_CA_BUNDLE").or_else(|| setting("ca_bundle")) else {
+pub(super) fn ca_certificates(aws: &AwsEnvironment) -> io::Result<Vec<Certificate>> {
+    let Some(path) = aws.variable("AWS_CA_BUNDLE").or_else(|| setting(aws, "ca_bundle")) else {
         return Ok(Vec::new());
     };
     let failed =
@@ -171,26 +177,25 @@ pub(super) fn ca_certificates() -> io::Result<Vec<Certificate>> {
     certificates.iter().map(|der| convert(der)).collect()
 }
 
-/// Returns a variable unless it is empty. A Kubernetes Secret often ends with a line break.
-pub(super) fn variable(name: &str) -> Option<String> {
-    Some(env::var(name).ok()?.trim().to_owned()).filter(|value| !value.is_empty())
+fn credentials_profile(aws: &AwsEnvironment) -> io::Result<Profile> {
+    read_profile(aws, "AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")
 }
 
-fn credentials_profile() -> io::Result<Profile> {
-    read_profile("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")
-}
-
-fn config_profile() -> io::Result<Profile> {
-    read_profile("AWS_CONFIG_FILE", ".aws/config")
+fn config_profile(aws: &AwsEnvironment) -> io::Result<Profile> {
+    read_profile(aws, "AWS_CONFIG_FILE", ".aws/config")
 }
 
 /// Reads the selected profile from the file named by `path_variable`, or else from `default_path`
 /// in the home directory. A missing file counts as empty.
-fn read_profile(path_variable: &str, default_path: &str) -> io::Result<Profile> {
-    let path = variable(path_variable).map(PathBuf::from);
+fn read_profile(
+    aws: &AwsEnvironment,
+    path_variable: &str,
+    default_path: &str,
+) -> io::Result<Profile> {
+    let path = aws.variable(path_variable).map(PathBuf::from);
     let path = path.or_else(|| Some(env::home_dir()?.join(default_path)));
     let Some(path) = path else { return Ok(Profile::new()) };
-    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    let profile = aws.variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
     match text::read(&path) {
         Ok(text) => Ok(parse_profile(&text, &profile)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Profile::new()),

@@ -156,7 +156,9 @@ impl Keyring {
         let encryption = Encryption::of_header(&header);
         match (encryption, self.keys.is_empty()) {
             (Encryption::None, false) if !self.allows_unencrypted => {
-                return Err(corrupt("file is not encrypted; omit the key"));
+                return Err(corrupt(
+                    "file is not encrypted; omit the key, or pass --allow-unencrypted",
+                ));
             }
             (Encryption::None, _) => return Ok(Box::new(io::Cursor::new(header).chain(file))),
             (Encryption::Key(id), true) => {

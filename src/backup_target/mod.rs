@@ -1,5 +1,6 @@
 //! Opens a backup destination: a directory, or a bucket on S3 or an S3-compatible service.
 
+mod aws_environment;
 mod aws_profile;
 mod encryption;
 mod mount;
@@ -11,6 +12,7 @@ mod shared_disk;
 use std::{io, path::PathBuf, sync::Arc};
 
 pub use self::{
+    aws_environment::AwsEnvironment,
     encryption::{BackupKey, Encryption, KeyId, Keyring},
     mount::MountGuard,
 };
@@ -55,11 +57,11 @@ impl Destination {
     }
 
     /// Opens the destination for reading, with concurrent downloads.
-    pub fn open_reader(&self) -> io::Result<Box<dyn BackupTarget>> {
-        let destination = self.clone();
+    pub fn open_reader(&self, aws: &AwsEnvironment) -> io::Result<Box<dyn BackupTarget>> {
+        let (destination, aws) = (self.clone(), aws.clone());
         let open = move || -> io::Result<Box<dyn BackupTarget>> {
             Ok(match &destination {
-                Destination::Bucket(bucket) => Box::new(Bucket::open(bucket)?),
+                Destination::Bucket(bucket) => Box::new(Bucket::open(bucket, &aws)?),
                 Destination::Directory(dir) => {
                     Box::new(DirectoryTarget::new(Arc::new(RealDisk), dir, MemberId(0)))
                 }
@@ -84,7 +86,9 @@ impl Destination {
         guard: Option<Arc<MountGuard>>,
     ) -> io::Result<Box<dyn BackupTarget>> {
         Ok(match self {
-            Destination::Bucket(bucket) => Box::new(Bucket::open(bucket)?),
+            Destination::Bucket(bucket) => {
+                Box::new(Bucket::open(bucket, &AwsEnvironment::default())?)
+            }
             Destination::Directory(dir) => {
                 Box::new(DirectoryTarget::new(Arc::new(SharedDisk(guard)), dir, member))
             }

@@ -5,7 +5,6 @@
 //! `~/.aws/credentials`. The region, endpoint and CA bundle can also come from `~/.aws/config`.
 
 use std::{
-    env,
     io::{self, Read},
     sync::Arc,
     time::Duration,
@@ -22,7 +21,8 @@ use object_store::{
 use tokio::runtime::Runtime;
 
 use super::{
-    aws_profile::{self, FileCredentials, variable},
+    aws_environment::AwsEnvironment,
+    aws_profile::{self, FileCredentials},
     s3_transport::Connector,
 };
 use crate::storage::backup::BackupTarget;
@@ -41,6 +41,7 @@ const RETRIES_MAX: usize = 4;
 pub(super) struct Bucket {
     runtime: Runtime,
     name: String,
+    aws: AwsEnvironment,
     store: AmazonS3,
     /// Whether the client reads its credentials from the credentials file.
     has_file_credentials: bool,
@@ -49,19 +50,20 @@ pub(super) struct Bucket {
 
 impl Bucket {
     /// Opens `BUCKET` or `BUCKET/PREFIX`.
-    pub(super) fn open(location: &str) -> io::Result<Bucket> {
+    pub(super) fn open(location: &str, aws: &AwsEnvironment) -> io::Result<Bucket> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         if name.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the bucket name is missing"));
         }
         check_printable("the bucket name", name)?;
-        let credentials = FileCredentials::find();
+        let credentials = FileCredentials::find(aws);
         Ok(Bucket {
             has_file_credentials: credentials.is_some(),
-            store: client(name, credentials)?,
+            store: client(name, aws, credentials)?,
             // This comes after the errors, because a runtime cannot be dropped within another.
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
             name: name.to_owned(),
+            aws: aws.clone(),
             prefix: prefix.trim_matches('/').to_owned(),
         })
     }
@@ -70,10 +72,10 @@ impl Bucket {
     /// credentials fails each request rather than [`Bucket::open`], so that a member still starts.
     fn find_credentials(&mut self) -> io::Result<()> {
         if !self.has_file_credentials {
-            let Some(credentials) = FileCredentials::find() else {
-                return aws_profile::check_fallback();
+            let Some(credentials) = FileCredentials::find(&self.aws) else {
+                return aws_profile::check_fallback(&self.aws);
             };
-            self.store = client(&self.name, Some(credentials))?;
+            self.store = client(&self.name, &self.aws, Some(credentials))?;
             self.has_file_credentials = true;
         }
         Ok(())
@@ -85,11 +87,10 @@ impl Bucket {
 }
 
 /// Like [`AmazonS3Builder::from_env`], but without a checksum algorithm, which could not be unset.
-fn builder_from_variables() -> AmazonS3Builder {
-    let settings = env::vars_os().filter_map(|(name, _)| {
-        let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
+fn builder_from_variables(aws: &AwsEnvironment) -> AmazonS3Builder {
+    let settings = aws.names().into_iter().filter_map(|name| {
         let key: AmazonS3ConfigKey = name.to_ascii_lowercase().parse().ok()?;
-        (key != AmazonS3ConfigKey::Checksum).then_some((key, variable(name)?))
+        (key != AmazonS3ConfigKey::Checksum).then_some((key, aws.variable(&name)?))
     });
     settings.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value))
 }
@@ -103,12 +104,16 @@ fn check_printable(name: &str, value: &str) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, text))
 }
 
-fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<AmazonS3> {
-    aws_profile::check_encoding()?;
+fn client(
+    bucket: &str,
+    aws: &AwsEnvironment,
+    credentials: Option<FileCredentials>,
+) -> io::Result<AmazonS3> {
+    aws_profile::check_encoding(aws)?;
     let connector = Connector {
         stall_timeout: STALL_TIMEOUT,
-        has_total_timeout: variable("AWS_TIMEOUT").is_some(),
-        certificates: aws_profile::ca_certificates()?,
+        has_total_timeout: aws.variable("AWS_TIMEOUT").is_some(),
+        certificates: aws_profile::ca_certificates(aws)?,
     };
     // The timeout counts from the first attempt, and slow transfers must be retried too.
     let retry = RetryConfig {
@@ -116,31 +121,31 @@ fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<Amaz
         retry_timeout: Duration::from_hours(1),
         ..RetryConfig::default()
     };
-    let mut builder = builder_from_variables()
+    let mut builder = builder_from_variables(aws)
         .with_bucket_name(bucket)
         .with_disable_bulk_delete(true) // not every service implements it
         .with_retry(retry)
         .with_http_connector(connector);
-    if aws_profile::has_checksums()? {
+    if aws_profile::has_checksums(aws)? {
         builder = builder.with_checksum_algorithm(Checksum::SHA256); // Object Lock requires one
     }
     if builder.get_config_value(&AmazonS3ConfigKey::Region).is_none_or(|region| region.is_empty())
-        && let Some(region) = aws_profile::setting("region")
+        && let Some(region) = aws_profile::setting(aws, "region")
     {
         builder = builder.with_region(region);
     }
     let region = builder.get_config_value(&AmazonS3ConfigKey::Region);
     check_printable("the region", &region.unwrap_or_default())?;
     for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
-        if variable(name).is_some_and(|value| value.contains(char::is_control)) {
+        if aws.variable(name).is_some_and(|value| value.contains(char::is_control)) {
             let text = format!("{name} contains a line break or another control character");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
     }
     if let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
         .into_iter()
-        .find_map(variable)
-        .or_else(|| aws_profile::setting("endpoint_url"))
+        .find_map(|name| aws.variable(name))
+        .or_else(|| aws_profile::setting(aws, "endpoint_url"))
     {
         // The client panics on an endpoint that it cannot parse.
         let is_valid = url::Url::parse(&endpoint).is_ok_and(|url| url.has_host())

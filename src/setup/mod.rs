@@ -36,7 +36,7 @@ pub use self::{
     cluster::{NewCluster, create_cluster},
     console::Console,
     credentials::NewUser,
-    directory::DirectorySelector,
+    directory::{BackupSettings, DirectorySelector},
     host::{install_member, run_agent},
     member::add_member,
     member_files::Port,

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use callboard_client::{
     local_data::LocalData,
+    saved_contexts::SavedContext,
     settings::{GlobalArgs, Program},
 };
 use clap::Parser;
@@ -12,7 +13,7 @@ pub use crate::commands::{
     backup_compare::{ComparedBackup, Expectation},
     backup_prefix::{PrefixContents, PrefixOptions, RestoredKey},
 };
-use crate::{AnyCommand, execute, parse, print_usage};
+use crate::{AnyCommand, execute, parse, print_error, print_usage};
 
 /// Runs each step like a client command: it applies the variables and the saved context, prints
 /// the result or the error, and returns the exit status.
@@ -21,6 +22,8 @@ pub struct BackupClient<'a> {
     /// an invalid variable or context does not affect commands that need no cluster.
     pub options: &'a [OsString],
     pub environment: &'a [(OsString, OsString)],
+    /// Takes the place of the current context, unless `--context` is among the options.
+    pub context: Option<SavedContext>,
     pub local_data: &'static dyn LocalData,
 }
 
@@ -50,8 +53,16 @@ impl BackupClient<'_> {
         let (program, environment) =
             (Program::Callboard, self.environment.iter().cloned().collect());
         match parse::<ClientOptions>(program, self.options.to_vec(), &environment) {
-            Ok((parsed, invocation)) => {
-                execute(program, command, parsed.global, invocation, environment, self.local_data)
+            Ok((ClientOptions { mut global }, given)) => {
+                if let Some(context) = self.context.as_ref().filter(|_| !given.is_flag("context")) {
+                    global.given = given.clone();
+                    global.context = Some(String::new()); // disables the saved contexts
+                    if let Err(error) = context.complete(&mut global) {
+                        print_error(program, &error);
+                        return error.exit_code();
+                    }
+                }
+                execute(program, command, global, given, environment, self.local_data)
             }
             Err(error) => print_usage(&error),
         }

@@ -55,7 +55,7 @@ pub(super) struct VerifyArgs {
   callboard backup restore --from /mnt/backup --time 14:30 --data-dir /var/lib/callboard
   callboard backup restore --from /mnt/backup --revision 4200 --data-dir /var/lib/callboard \\
     --name n1 --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
-  callboard backup restore --from /mnt/backup --time 10m --only /app/")]
+  callboard backup restore --time 10m --only /app/")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(super) struct RestoreArgs {
     #[command(flatten)]
@@ -92,17 +92,22 @@ pub(super) struct RestoreArgs {
 /// The arguments that select a backup.
 #[derive(clap::Args)]
 pub(super) struct SourceArgs {
+    /// The directory that `setup cluster` has written, which provides the location, the key and
+    /// the cluster [default: that of the current context]
+    #[arg(long)]
+    pub(super) dir: Option<PathBuf>,
     #[arg(long, value_name = "LOCATION")]
-    #[arg(help = "Backup directory or s3://BUCKET/PREFIX [default: $CALLBOARD_BACKUP_TO]")]
+    #[arg(help = "Backup directory or s3://BUCKET/PREFIX \
+        [default: $CALLBOARD_BACKUP_TO, or from --dir]")]
     pub(super) from: Option<String>,
     #[arg(long = "key-file", value_name = "FILE")]
     #[arg(help = "Key file for an encrypted backup. Can be repeated \
-        [default: $CALLBOARD_BACKUP_KEY_FILE]")]
+        [default: $CALLBOARD_BACKUP_KEY_FILE, or from --dir]")]
     pub(super) key_files: Vec<OsString>,
     /// Also read unencrypted files when a key is given
     #[arg(long)]
     pub(super) allow_unencrypted: bool,
-    /// Cluster ID, if the location holds backups of several clusters
+    /// Cluster ID, if the location holds backups of several clusters [default: from --dir]
     #[arg(long, value_name = "ID")]
     #[arg(value_parser = |text: &str| u64::from_str_radix(text.trim(), 16).map(ClusterId))]
     pub(super) cluster: Option<ClusterId>,
@@ -173,6 +178,12 @@ pub(super) fn client_options(args: &ArgMatches) -> Vec<OsString> {
         }
     }
     options
+}
+
+/// Returns the value of `--context` among the client options.
+pub(super) fn context(client_options: &[OsString]) -> Option<String> {
+    let mut options = client_options.iter().filter_map(|option| option.to_str());
+    options.find_map(|option| option.strip_prefix("--context=")).map(str::to_owned)
 }
 
 /// Returns the restore point selected on the command line.

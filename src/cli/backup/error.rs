@@ -14,10 +14,25 @@ use crate::{
 pub(super) enum CommandError {
     #[error("no backup location specified; use --from LOCATION")]
     NoLocation,
+    #[error(
+        "no backup location specified, and {0}; use --from LOCATION, or --dir with the directory \
+         of `setup cluster`"
+    )]
+    NoDirectory(String),
+    #[error(
+        "nothing was restored: {dir} records the cluster {recorded:x}, but the backup of cluster \
+         {later:x} began after its last file; if that is the restored cluster, run `callboard \
+         setup apply`, or else select a cluster with --cluster"
+    )]
+    Superseded { dir: String, recorded: ClusterId, later: ClusterId },
     #[error("{0} has no backup")]
     NoBackup(String),
     #[error("{0} has no backup of cluster {1:x}")]
     NoBackupOfCluster(String, ClusterId),
+    #[error(
+        "{location} has no backup of cluster {id:x}, only of {others}; select one with --cluster"
+    )]
+    OnlyOtherClusters { location: String, id: ClusterId, others: String },
     #[error("{0} has no keys to restore in {1}")]
     NoKeys(String, String),
     #[error("{0} is outside the backup's range ({1})")]

@@ -9,6 +9,7 @@ mod point;
 mod prefix;
 mod progress;
 mod scratch;
+mod selection;
 mod source;
 
 use std::ffi::OsString;
@@ -20,11 +21,12 @@ use jiff::Timestamp;
 
 pub(super) use self::arguments::{BackupArgs, after_client_options};
 use self::{
-    arguments::{BackupCommand, RestoreArgs, VerifyArgs},
+    arguments::{BackupCommand, PointArgs, RestoreArgs, SourceArgs, VerifyArgs},
     error::CommandError,
     point::{Warning, format_time},
     scratch::Scratch,
-    source::Source,
+    selection::Selection,
+    source::{RecordedCluster, Source},
 };
 use super::{StdStreams, ToolResult, local_data::StoredData};
 use crate::{
@@ -34,7 +36,6 @@ use crate::{
         backup::{BackupError, FileName, RestorePoint, Restored, lineage},
         v3,
     },
-    types::ClusterId,
 };
 
 pub(super) fn run(
@@ -47,8 +48,12 @@ pub(super) fn run(
     let is_format = |option: &OsString| {
         option.as_encoded_bytes().starts_with(b"--write-out=") && option != "--write-out=simple"
     };
-    let client = BackupClient { options: &client_options, environment, local_data: &StoredData };
-    let open = |source, own: Option<ClusterId>| Source::open(source, own, environment);
+    let mut client = BackupClient {
+        options: &client_options,
+        environment,
+        context: None,
+        local_data: &StoredData,
+    };
     Ok(match &args.command {
         BackupCommand::Now => client.back_up_now(),
         BackupCommand::Restore(args) if args.data_dir.is_none() && args.only.is_none() => {
@@ -59,19 +64,31 @@ pub(super) fn run(
             streams.print_error("backup: only `backup now` supports --write-out");
             ExitStatus::Usage.code()
         }
-        BackupCommand::List(source) => {
-            let description = open(source, None)?.describe()?;
-            streams.print(&description);
+        BackupCommand::List(args) => {
+            let mut source = open(args, None, &mut client)?;
+            streams.print(&source.describe()?);
+            if let Some(recorded) = source.recorded().filter(|it| !it.others.is_empty()) {
+                let others = source::listed(&recorded.others);
+                streams.print_error(format_args!("--cluster selects the other backups: {others}"));
+            }
+            0
+        }
+        BackupCommand::Verify(VerifyArgs { source, point, copy: Some(full) }) => {
+            verify_copy(Selection::explicit(source, environment)?, full, point)?;
             0
         }
         BackupCommand::Verify(args) => {
-            // A member that verifies its own backup may not be able to read those of other clusters.
-            let own = args.copy.as_deref().and_then(FileName::parse).map(|name| name.cluster);
             let listed = Timestamp::now();
-            verify(open(&args.source, own)?, listed, args, streams, &client)?
+            let source = open(&args.source, Some(&args.point), &mut client)?;
+            verify(source, listed, args, streams, &client)?
         }
         BackupCommand::Restore(args) => {
-            let source = open(&args.source, None)?;
+            let source = open(&args.source, Some(&args.point), &mut client)?;
+            if let Some(RecordedCluster { id, dir, successor: Some(later), .. }) = source.recorded()
+            {
+                let (dir, recorded, later) = (dir.clone(), *id, *later);
+                return Err(CommandError::Superseded { dir, recorded, later }.into());
+            }
             match &args.only {
                 Some(prefix) => restore_prefix(source, args, prefix, streams, &client)?,
                 None => restore_member(source, args, streams, &client)?,
@@ -80,30 +97,49 @@ pub(super) fn run(
     })
 }
 
+/// Opens the selected backup. With `--dir`, directs `client` to the cluster of that directory.
+fn open(
+    args: &SourceArgs,
+    point: Option<&PointArgs>,
+    client: &mut BackupClient<'_>,
+) -> Result<Source, CommandError> {
+    let context = arguments::context(client.options);
+    let selection = Selection::with_directory(args, context, client.environment)?;
+    let source = Source::open(&selection, point.map(arguments::restore_point).transpose()?)?;
+    client.context = selection.directory.filter(|_| args.dir.is_some()).map(|it| it.context);
+    Ok(source)
+}
+
+/// Verifies the full backup that a member has just written.
+fn verify_copy(selection: Selection, full: &str, args: &PointArgs) -> Result<(), CommandError> {
+    background::lower_priority();
+    let full = FileName::parse(full)
+        .ok_or_else(|| CommandError::InvalidFlag("copy", "not a backup file name".into()))?;
+    // The member may not be able to read the backups of other clusters.
+    let mut source = Source::open(&Selection { cluster: Some(full.cluster), ..selection }, None)?;
+    // A member cleans up its directory at startup, but only the files in it.
+    match &args.scratch_dir {
+        Some(dir) => {
+            callboard_common::file_owner::follow(dir);
+            source.verify(&full, dir)
+        }
+        None => source.verify(&full, Scratch::create(None)?.path()),
+    }
+}
+
 /// Verifies a backup whose files were listed at the time `listed`.
 fn verify(
-    mut source: Source,
+    source: Source,
     listed: Timestamp,
     args: &VerifyArgs,
     streams: &mut StdStreams<'_>,
     client: &BackupClient<'_>,
 ) -> Result<u8, CommandError> {
-    background::lower_priority(); // members run this command in the background
-    let scratch_dir = args.point.scratch_dir.as_ref();
-    if let Some(full) = &args.copy {
-        let full = FileName::parse(full)
-            .ok_or_else(|| CommandError::InvalidFlag("copy", "not a backup file name".into()))?;
-        // A member cleans up its directory at startup, but only the files in it.
-        match scratch_dir {
-            Some(dir) => {
-                callboard_common::file_owner::follow(dir);
-                source.verify(&full, dir)?;
-            }
-            None => source.verify(&full, Scratch::create(None)?.path())?,
-        }
-        return Ok(0);
-    }
-    let (point, scratch) = (arguments::restore_point(&args.point)?, Scratch::create(scratch_dir)?);
+    background::lower_priority(); // a member may run on the same host
+    let point = arguments::restore_point(&args.point)?;
+    let scratch = Scratch::create(args.point.scratch_dir.as_ref())?;
+    let recorded_in = source.recorded().map(|recorded| recorded.dir.clone());
+    let has_successor = source.recorded().is_some_and(|recorded| recorded.successor.is_some());
     let mut source = source.with_progress();
     let catalog = source.catalog()?;
     let (chain, _) = point::resolve(&catalog, point)?;
@@ -122,9 +158,12 @@ fn verify(
             Expectation::Reaches(time)
         }
         None if point != RestorePoint::Latest => return Ok(0),
-        None => Expectation::KeepsUp { written: point::timestamp(chain.end().time), listed },
+        None => {
+            let written = (!has_successor).then(|| point::timestamp(chain.end().time));
+            Expectation::KeepsUp { written, listed }
+        }
     };
-    Ok(client.compare(comparison(&restored, expectation)))
+    Ok(client.compare(ComparedBackup { recorded_in, ..comparison(&restored, expectation) }))
 }
 
 fn comparison(restored: &Restored, expectation: Expectation) -> ComparedBackup {
@@ -133,6 +172,7 @@ fn comparison(restored: &Restored, expectation: Expectation) -> ComparedBackup {
         cluster: restored.meta.cluster_id.0,
         revision: restored.state.revision.0 as i64,
         made: made.map(|time| time.0 as i64),
+        recorded_in: None,
         expectation,
     }
 }
@@ -246,6 +286,7 @@ fn restore_prefix(
         return Err(CommandError::Shortfall(text));
     }
     let cluster = source.catalog()?.files.first().map_or(0, |file| file.cluster.0);
+    let recorded_in = source.recorded().map(|recorded| recorded.dir.clone());
     let (mut restored, _scratch, warning) =
         restore_selected(&mut source.with_progress(), args, streams)?;
     if let Some(warning) = &warning {
@@ -275,6 +316,7 @@ fn restore_prefix(
         unconfirmed_earlier: unconfirmed.is_some(),
         until: unconfirmed.and_then(|warning| warning.after_end),
         backup_cluster: cluster,
+        recorded_in,
         backup_revision: revision.0 as i64,
     };
     Ok(client.restore_prefix(contents, options))

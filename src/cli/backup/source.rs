@@ -1,12 +1,17 @@
 //! Opens the backup that the command line selects.
 
-use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use super::{
-    arguments::SourceArgs,
     error::CommandError,
     point::{self, format_time},
     progress::ProgressTarget,
+    selection::Selection,
 };
 use crate::{
     backup_target::{BackupKey, Destination, Encryption, Keyring},
@@ -21,6 +26,8 @@ use crate::{
     types::ClusterId,
 };
 
+type Catalogs = BTreeMap<ClusterId, BackupCatalog>;
+
 /// A backup destination, and the backups in it that the command may use.
 pub(super) struct Source {
     /// Decrypts the files.
@@ -28,56 +35,58 @@ pub(super) struct Source {
     /// Reads the files as they are stored.
     stored: Box<dyn BackupTarget>,
     has_key: bool,
-    catalogs: BTreeMap<ClusterId, BackupCatalog>,
+    catalogs: Catalogs,
+    recorded: Option<RecordedCluster>,
     disk: Arc<dyn Disk>,
 }
 
-impl Source {
-    /// Opens the backup. `cluster` takes precedence over `--cluster`.
-    pub(super) fn open(
-        args: &SourceArgs,
-        cluster: Option<ClusterId>,
-        environment: &[(OsString, OsString)],
-    ) -> Result<Source, CommandError> {
-        let variable = |option: &str| {
-            ["CALLBOARD", "ETCD"].into_iter().find_map(|prefix| {
-                let name = OsString::from(format!("{prefix}_{option}"));
-                let found =
-                    environment.iter().find(|(other, value)| *other == name && !value.is_empty());
-                found.map(|(_, value)| value.clone())
-            })
-        };
-        let location = args.from.clone();
-        let location =
-            location.or_else(|| Some(variable("BACKUP_TO")?.to_string_lossy().into_owned()));
-        let location = location.filter(|location| !location.is_empty());
-        let location = location.ok_or(CommandError::NoLocation)?;
-        let key_files: Vec<OsString> = match &args.key_files[..] {
-            [] => variable("BACKUP_KEY_FILE").into_iter().collect(),
-            files => files.iter().filter(|file| !file.is_empty()).cloned().collect(),
-        };
-        let keys = key_files.iter().map(Path::new);
-        let keys = keys.map(|path| BackupKey::read(path).map_err(CommandError::of(path)));
-        let keyring = Keyring {
-            keys: keys.collect::<Result<_, _>>()?,
-            allows_unencrypted: args.allow_unencrypted,
-        };
+/// A cluster that was selected because a directory records it. The record is outdated if the cluster
+/// has been restored without `setup`.
+pub(super) struct RecordedCluster {
+    pub id: ClusterId,
+    /// The directory, for messages.
+    pub dir: String,
+    /// The other clusters in the location.
+    pub others: Vec<ClusterId>,
+    /// One of those whose backup began after this cluster's last file, as after a restore.
+    pub successor: Option<ClusterId>,
+}
 
-        let destination = Destination::parse(&location)?;
+impl Source {
+    /// Opens the backup in order to restore `point`, or else to list its restore points.
+    pub(super) fn open(
+        selection: &Selection,
+        point: Option<RestorePoint>,
+    ) -> Result<Source, CommandError> {
+        let Selection { location, aws, .. } = selection;
+        let given_keys = selection.key_files.as_ref().map(read_keys).transpose()?;
+        let destination = Destination::parse(location)?;
         let failed = |error| CommandError::Io(location.clone(), error);
-        let mut stored = destination.open_reader().map_err(failed)?;
-        let cluster = cluster.or(args.cluster);
-        let prefix = cluster.map_or_default(|cluster| format!("{:016x}/", cluster.0));
-        let catalogs = Listing::by_cluster(stored.list(&prefix, "").map_err(failed)?);
-        if catalogs.is_empty() {
-            return Err(match cluster {
-                Some(cluster) => CommandError::NoBackupOfCluster(location, cluster),
-                None => CommandError::NoBackup(location),
-            });
-        }
-        let target = keyring.wrap(destination.open_reader().map_err(failed)?);
-        let has_key = !key_files.is_empty();
-        Ok(Source { target, stored, has_key, catalogs, disk: Arc::new(RealDisk) })
+        let mut stored = destination.open_reader(aws).map_err(failed)?;
+        let (catalogs, recorded) = list(&mut *stored, selection, point.is_some())?;
+
+        let keys = match (given_keys, &selection.directory) {
+            (Some(keys), _) => keys,
+            (None, None) => Vec::new(),
+            // The restore points can be listed without a key.
+            (None, Some(directory)) if selection.is_of_directory && point.is_none() => {
+                read_keys(directory.key_files.iter().filter(|file| file.exists()))?
+            }
+            (None, Some(directory)) => {
+                let is_needed = selection.is_of_directory
+                    || point.is_some_and(|point| is_encrypted(&mut *stored, &catalogs, point));
+                if is_needed { read_keys(&directory.key_files)? } else { Vec::new() }
+            }
+        };
+        let has_key = !keys.is_empty();
+        let keyring = Keyring { keys, allows_unencrypted: selection.allows_unencrypted };
+        let target = keyring.wrap(destination.open_reader(aws).map_err(failed)?);
+        Ok(Source { target, stored, has_key, catalogs, recorded, disk: Arc::new(RealDisk) })
+    }
+
+    /// Returns the selected cluster, if its ID comes from a directory.
+    pub(super) fn recorded(&self) -> Option<&RecordedCluster> {
+        self.recorded.as_ref()
     }
 
     /// Makes the downloads report their progress on standard error.
@@ -91,8 +100,7 @@ impl Source {
         if let (Some(catalog), None) = (catalogs.next(), catalogs.next()) {
             return Ok(catalog.clone());
         }
-        let ids: Vec<_> = self.catalogs.keys().map(|id| format!("{id:x}")).collect();
-        Err(BackupError::Ambiguous(ids.join(", ")).into())
+        Err(BackupError::Ambiguous(listed(self.catalogs.keys())).into())
     }
 
     /// Treats a file as missing. Returns false if it is not in the catalog.
@@ -189,4 +197,63 @@ impl Source {
             _ => Ok(text),
         }
     }
+}
+
+/// Lists the backups of the selected cluster, or else of all. `needs_one` is true for a command that
+/// cannot use several.
+fn list(
+    stored: &mut dyn BackupTarget,
+    selection: &Selection,
+    needs_one: bool,
+) -> Result<(Catalogs, Option<RecordedCluster>), CommandError> {
+    let Selection { location, cluster, is_of_directory, .. } = selection;
+    let mut list_files = |cluster: Option<ClusterId>| {
+        let prefix = cluster.map_or_default(|cluster| format!("{:016x}/", cluster.0));
+        let files = stored.list(&prefix, "");
+        files.map(Listing::by_cluster).map_err(|error| CommandError::Io(location.clone(), error))
+    };
+    let directory = selection.directory.as_ref().filter(|_| cluster.is_none());
+    let record = directory.and_then(|it| Some((it.cluster?, it.dir.display().to_string())));
+    let mut catalogs = match (list_files(*cluster), &record) {
+        // The credentials may give access only to the cluster's own files.
+        (Err(_), Some((id, _))) if *is_of_directory => list_files(Some(*id))?,
+        (catalogs, _) => catalogs?,
+    };
+    if catalogs.is_empty() {
+        return Err(match cluster {
+            Some(cluster) => CommandError::NoBackupOfCluster(location.clone(), *cluster),
+            None => CommandError::NoBackup(location.clone()),
+        });
+    }
+    let is_needed = |id| needs_one && catalogs.len() > 1 && catalogs.contains_key(&id);
+    let Some((id, dir)) = record.filter(|(id, _)| *is_of_directory || is_needed(*id)) else {
+        return Ok((catalogs, None));
+    };
+    let Some(own) = catalogs.remove(&id) else {
+        let others = listed(catalogs.keys());
+        return Err(CommandError::OnlyOtherClusters { location: location.clone(), id, others });
+    };
+    let end = own.files.iter().map(|file| file.time).max();
+    let is_later = |other: &BackupCatalog| other.files.iter().all(|file| Some(file.time) > end);
+    let successor = catalogs.iter().find(|(_, other)| is_later(other)).map(|(id, _)| *id);
+    let recorded = RecordedCluster { id, dir, others: catalogs.into_keys().collect(), successor };
+    Ok((Catalogs::from([(id, own)]), Some(recorded)))
+}
+
+/// Formats cluster IDs as `--cluster` takes them.
+pub(super) fn listed<'a>(ids: impl IntoIterator<Item = &'a ClusterId>) -> String {
+    ids.into_iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", ")
+}
+
+fn read_keys<'a>(
+    files: impl IntoIterator<Item = &'a PathBuf>,
+) -> Result<Vec<BackupKey>, CommandError> {
+    files.into_iter().map(|path| BackupKey::read(path).map_err(CommandError::of(path))).collect()
+}
+
+/// Returns whether the full backup for `point` is known to be encrypted. The restore reports errors.
+fn is_encrypted(stored: &mut dyn BackupTarget, catalogs: &Catalogs, point: RestorePoint) -> bool {
+    catalogs.values().filter_map(|catalog| catalog.resolve(point).ok()).any(|(chain, _)| {
+        Encryption::of(stored, &chain.full.to_string()).is_ok_and(|it| it != Encryption::None)
+    })
 }

@@ -21,7 +21,7 @@ pub struct DirectorySelector {
 }
 
 impl DirectorySelector {
-    fn path(&self, environment: &Environment) -> Result<PathBuf, CommandError> {
+    pub(super) fn path(&self, environment: &Environment) -> Result<PathBuf, CommandError> {
         if let Some(path) = &self.dir {
             return Ok(path.clone());
         }

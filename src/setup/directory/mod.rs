@@ -9,6 +9,7 @@
 //! ```
 
 mod authority;
+mod backup;
 mod certificates;
 mod contexts;
 mod conversion;
@@ -27,13 +28,13 @@ use std::{
 
 use callboard_client::error::CommandError;
 
-pub use self::contexts::DirectorySelector;
 use self::{authority::Authority, description::Description, staged::StagedDir, state::State};
 pub(super) use self::{
     authority::{DAY_SECONDS, Owner, ReplacementStep},
     certificates::{Renewal, random_word, user_dir},
     state::{Attempt, Fault, Founding, KnownMember, Phase},
 };
+pub use self::{backup::BackupSettings, contexts::DirectorySelector};
 use super::{
     console::{Console, explained},
     files::{self, PRIVATE, PUBLIC},

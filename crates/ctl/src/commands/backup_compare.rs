@@ -28,6 +28,8 @@ const DOCTOR_HINT: &str = "`callboard doctor` shows whether the cluster is being
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
 /// How much longer than the interval a change may take to reach the backup. It covers a leader change.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(20);
+/// How far in the future a time may be before it shows that the clocks differ.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(30);
 
 /// A backup, as it is compared with the cluster.
 #[derive(Debug)]
@@ -38,37 +40,27 @@ pub struct ComparedBackup {
     pub revision: i64,
     /// When that revision was made, in Unix nanoseconds.
     pub made: Option<i64>,
+    /// The directory from which the cluster's ID was taken, if any. A cluster with another ID then
+    /// shows that the wrong backup was selected.
+    pub recorded_in: Option<String>,
     pub expectation: Expectation,
 }
 
 /// What the cluster must confirm about a backup.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub enum Expectation {
-    /// Only that the backup is not of another history.
-    #[default]
-    Nothing,
-    /// The backup, whose last file is from the time `written`, had not stopped when it was `listed`.
-    KeepsUp { written: Timestamp, listed: Timestamp },
+    /// The backup had not stopped when it was `listed`. `written` is the time of its last file,
+    /// unless another cluster may have replaced its cluster since.
+    KeepsUp { written: Option<Timestamp>, listed: Timestamp },
     /// The backup has all changes up to this time.
     Reaches(Timestamp),
-    /// Likewise, but for a restore, which needs the confirmation even if no cluster is specified.
+    /// Likewise, but for a restore, which can go on with `--accept-earlier`.
     Restores(Timestamp),
 }
 
-/// Why no endpoint has reported its status.
-enum StatusError {
-    /// A member is running, but the login is missing or wrong.
-    Login(CommandError),
-    Other(CommandError),
-}
-
-/// Fails unless the backup meets its expectation, as far as a running cluster can tell.
+/// Fails unless a recent file or the running cluster shows that the backup meets its expectation.
 pub async fn run(context: &Context, args: ComparedBackup) -> Result<(), CommandError> {
     match args.expectation {
-        Expectation::Nothing => {
-            let header = compare(context, &args, false).await?;
-            header.map_or(Ok(()), |header| report(context, &args, &header))
-        }
         Expectation::KeepsUp { written, listed } => {
             check_keeps_up(context, &args, written, listed).await
         }
@@ -98,22 +90,31 @@ fn unconfirmed(backup: &ComparedBackup, error: CommandError) -> CommandError {
     ))
 }
 
-/// Returns the header of the backup's cluster, or `None` if that is not running. With
-/// `needs_confirmation`, that is an error if the user has specified a cluster. Otherwise, the backup
-/// may be verified after its cluster is gone.
+/// Fails unless the running cluster is the one that the directory `dir` records.
+pub async fn check_recorded(context: &Context, id: u64, dir: &str) -> Result<(), CommandError> {
+    let running = latest_header(context).await?.cluster_id;
+    if running == id { Ok(()) } else { Err(not_recorded(running, id, dir)) }
+}
+
+fn not_recorded(running: u64, recorded: u64, dir: &str) -> CommandError {
+    let message =
+        format!("{dir} records the cluster {recorded:x}, but the running cluster is {running:x}");
+    CommandError::failure(message).with_hint(
+        "after a restore, run `callboard setup apply`; or select a backup with --cluster",
+    )
+}
+
+/// Returns the header of the backup's cluster. If that does not respond, fails with
+/// `needs_confirmation`, and otherwise returns `None`.
 async fn compare(
     context: &Context,
     backup: &ComparedBackup,
     needs_confirmation: bool,
 ) -> Result<Option<ResponseHeader>, CommandError> {
-    let is_required = needs_confirmation && is_cluster_specified(context);
     let header = match latest_header(context).await {
         Ok(header) => header,
-        Err(StatusError::Login(error)) if needs_confirmation => {
-            return Err(unconfirmed(backup, error));
-        }
-        Err(StatusError::Other(error)) if is_required => return Err(unconfirmed(backup, error)),
-        Err(StatusError::Login(error) | StatusError::Other(error)) => {
+        Err(error) if needs_confirmation => return Err(unconfirmed(backup, error)),
+        Err(error) => {
             let cause = error.explanation.as_ref().unwrap_or(&error.message);
             let cause = cause.lines().next().unwrap_or_default();
             context.note(format_args!("not compared with the cluster: {cause}"));
@@ -121,7 +122,10 @@ async fn compare(
         }
     };
     if header.cluster_id != backup.cluster {
-        if is_required {
+        if let Some(dir) = &backup.recorded_in {
+            return Err(not_recorded(header.cluster_id, backup.cluster, dir));
+        }
+        if needs_confirmation {
             return Err(unconfirmed(backup, CommandError::failure(describe(backup, &header))));
         }
         return report(context, backup, &header).map(|()| None);
@@ -148,9 +152,8 @@ async fn check_reaches(
     backup: &ComparedBackup,
     time: Timestamp,
 ) -> Result<(), CommandError> {
-    if compare(context, backup, true).await?.is_none()
-        || covers(context, backup, time).await.map_err(|error| unconfirmed(backup, error))?
-    {
+    compare(context, backup, true).await?;
+    if covers(context, backup, time).await.map_err(|error| unconfirmed(backup, error))? {
         return Ok(());
     }
     Err(CommandError::failure("the backup lacks changes up to that time").with_hint(DOCTOR_HINT))
@@ -160,20 +163,29 @@ async fn check_reaches(
 async fn check_keeps_up(
     context: &Context,
     backup: &ComparedBackup,
-    written: Timestamp,
+    written: Option<Timestamp>,
     listed: Timestamp,
 ) -> Result<(), CommandError> {
     let due = |members: &[Metrics]| listed.checked_sub(delay_max(members)).unwrap_or_default();
+    // A time in the future would remain recent long after the backup has stopped.
+    let is_plausible = |time: &Timestamp| *time <= Timestamp::now() + CLOCK_SKEW_MAX;
+    let is_written_since = |due| written.filter(is_plausible).is_some_and(|time| time >= due);
     // A recent file shows by itself that the backup is running.
-    let Some(header) = compare(context, backup, written < due(&[])).await? else { return Ok(()) };
+    let is_recent = is_written_since(due(&[]));
+    let Some(header) = compare(context, backup, !is_recent).await? else { return Ok(()) };
     let is_level = header.revision == backup.revision;
     let members = if is_level { Vec::new() } else { member_metrics(context).await };
     let due = due(&members);
-    if written >= due {
+    // If the backup is ahead, either this member lags or the cluster has lost data.
+    if is_written_since(due) && (is_recent || header.revision >= backup.revision) {
         return report(context, backup, &header);
     }
     let (header, next_change) =
         next_change(context, backup).await.map_err(|error| unconfirmed(backup, error))?;
+    if next_change.is_some_and(|time| !is_plausible(&time)) {
+        let message = "the cluster's clock is ahead of this machine's";
+        return Err(unconfirmed(backup, CommandError::failure(message)));
+    }
     if header.revision == backup.revision || next_change.is_some_and(|time| time > due) {
         return report(context, backup, &header);
     }
@@ -193,13 +205,6 @@ fn delay_max(members: &[Metrics]) -> Duration {
     let seconds = members.iter().filter_map(|it| it.value(metric_names::BACKUP_INTERVAL_SECONDS));
     let intervals = seconds.filter_map(|seconds| Duration::try_from_secs_f64(seconds).ok());
     intervals.fold(INTERVAL_DEFAULT, Duration::max).saturating_add(UPLOAD_TIME_MAX)
-}
-
-/// Whether a flag, a variable or a context says how to connect to a cluster.
-fn is_cluster_specified(context: &Context) -> bool {
-    let options = ["endpoints", "discovery-srv", "cacert", "cert", "user"];
-    context.global.context.is_some()
-        || options.into_iter().any(|option| context.global.given.contains(option))
 }
 
 /// Returns the metrics of the members that provide them.
@@ -237,7 +242,8 @@ pub async fn is_complete(
     revision: i64,
     time: Timestamp,
 ) -> Option<bool> {
-    let backup = ComparedBackup { cluster, revision, made: None, expectation: <_>::default() };
+    let expectation = Expectation::Reaches(time);
+    let backup = ComparedBackup { cluster, revision, made: None, recorded_in: None, expectation };
     covers(context, &backup, time).await.ok()
 }
 
@@ -287,8 +293,8 @@ async fn covers(
 }
 
 /// Queries each endpoint once, and returns the header with the highest revision.
-async fn latest_header(context: &Context) -> Result<ResponseHeader, StatusError> {
-    let client = context.client().await.map_err(StatusError::Other)?;
+async fn latest_header(context: &Context) -> Result<ResponseHeader, CommandError> {
+    let client = context.client().await?;
     let timeout = context.global.command_timeout();
     let endpoints = client.endpoints().iter();
     let calls = endpoints.map(|endpoint| client.call_endpoint(endpoint, StatusRequest {}, timeout));
@@ -305,8 +311,8 @@ async fn latest_header(context: &Context) -> Result<ResponseHeader, StatusError>
             Err(failure) => error = failure.into(),
         }
     }
-    let error = rejection.map_or(StatusError::Other(error), StatusError::Login);
-    headers.into_iter().max_by_key(|header| header.revision).ok_or(error)
+    // A rejected login says more than an endpoint that is down.
+    headers.into_iter().max_by_key(|header| header.revision).ok_or(rejection.unwrap_or(error))
 }
 
 fn describe(backup: &ComparedBackup, cluster: &ResponseHeader) -> String {
@@ -344,8 +350,14 @@ mod tests {
             (11, 5, "of cluster a, not of the running cluster b"),
         ] {
             let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
-            let expectation = Expectation::Nothing;
-            let backup = ComparedBackup { cluster: 10, revision: 5, made: None, expectation };
+            let expectation = Expectation::Reaches(Timestamp::UNIX_EPOCH);
+            let backup = ComparedBackup {
+                cluster: 10,
+                revision: 5,
+                made: None,
+                recorded_in: None,
+                expectation,
+            };
             let text = describe(&backup, &header);
             assert!(text.contains(expected), "{text}");
         }

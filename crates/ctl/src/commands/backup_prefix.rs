@@ -49,6 +49,8 @@ pub struct PrefixOptions {
     pub until: Option<Timestamp>,
     /// The ID of the backup's cluster.
     pub backup_cluster: u64,
+    /// The directory from which that ID was taken, if any. The running cluster must then have it.
+    pub recorded_in: Option<String>,
     /// The latest revision in the backup.
     pub backup_revision: i64,
 }
@@ -74,6 +76,9 @@ async fn apply_differences(
     contents: &PrefixContents,
     options: &PrefixOptions,
 ) -> Result<bool, CommandError> {
+    if let Some(dir) = &options.recorded_in {
+        backup_compare::check_recorded(context, options.backup_cluster, dir).await?;
+    }
     let changes = plan_keys(context, contents, options).await?;
     let directories = Directories::new(context).await?;
     let missing = directories.missing(&contents.directories).await?;

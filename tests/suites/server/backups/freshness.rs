@@ -64,15 +64,32 @@ fn a_backup_may_lag_by_the_clusters_interval() {
 }
 
 #[test]
-fn without_a_cluster_the_time_only_causes_a_warning() {
-    // In a new network namespace, nothing listens at the default endpoint.
-    let mut command = Command::new("unshare");
-    command.args(["--map-root-user", "--net", "env", "-i", env!("CARGO_BIN_EXE_callboard")]);
-    command.args(["backup", "verify", "--context=", "--time=2200-01-01T00:00:00Z"]);
-    let output = command.arg(format!("--from={GOLDEN}/plain")).output().unwrap();
-    let said = text(&output);
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("is after the end of the backup") && said.contains("not compared"));
+fn without_a_cluster_only_a_recent_file_shows_that_the_backup_is_current() {
+    let original = fs::read_dir(format!("{GOLDEN}/plain")).unwrap().next().unwrap().unwrap();
+    let files = fs::read_dir(original.path()).unwrap().map(|file| file.unwrap().path());
+    let full = files.filter(|path| path.extension() == Some("full".as_ref())).max().unwrap();
+    let (start, _) = full.file_name().unwrap().to_str().unwrap().rsplit_once('-').unwrap();
+    let revision = format!("--revision={}", start.rsplit('-').next().unwrap());
+    for (age_seconds, point, is_verified) in [
+        (0, None, true),
+        (40, None, false),
+        (-3600, None, false),
+        (40, Some(&*revision), true),
+        (40, Some("--time=0s"), false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = dir.path().join(original.file_name());
+        let millis = jiff::Timestamp::now().as_millisecond() - 1000 * age_seconds;
+        fs::create_dir(&cluster).unwrap();
+        fs::copy(&full, cluster.join(format!("{start}-{millis}.full"))).unwrap();
+        // In a new network namespace, nothing listens at the default endpoint.
+        let mut command = Command::new("unshare");
+        command.args(["--map-root-user", "--net", "env", "-i", env!("CARGO_BIN_EXE_callboard")]);
+        command.args(["backup", "verify", "--context=", "--from"]).arg(dir.path()).args(point);
+        let output = command.output().unwrap();
+        let outcome = (output.status.success(), text(&output).contains("has not confirmed"));
+        assert_eq!(outcome, (is_verified, !is_verified), "{age_seconds} {point:?}: {output:?}");
+    }
 }
 
 #[test]

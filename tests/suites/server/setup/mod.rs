@@ -2,6 +2,7 @@
 //! the hosts.
 
 mod applications;
+mod backups;
 mod denials;
 mod deployments;
 mod early_responses;
