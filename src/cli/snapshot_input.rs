@@ -1,5 +1,5 @@
 //! Recognizes inputs that cannot be read as a snapshot: streams, compressed files, and copies of the
-//! marker file `member/snap/db`.
+//! marker `member/snap/db`.
 
 use std::{fs, os::unix::fs::FileTypeExt as _, path::Path};
 
@@ -38,7 +38,9 @@ pub(super) fn check(path: &Path) -> Result<(), SnapshotInputError> {
     }
     let mut start = [0; ADOPTION_RECORD_START.len()];
     _ = RealDisk.open_read_only(path).and_then(|file| file.read_at(&mut start, 0));
-    if start == ADOPTION_RECORD_START {
+    // A recursive copy of the marker is an empty directory.
+    let is_empty_dir = fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    if start == ADOPTION_RECORD_START || (is_empty_dir && path.ends_with("db")) {
         return Err(SnapshotInputError::Marker);
     }
     match COMPRESSED_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE, NO_PLEDGE},
+    adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE, NO_PLEDGE, replace_with_file},
     aside::{AsideKind, AsideNumber, move_files},
     data_dir::{DataDir, DataDirError, LOG_MARKER_FILE, PEERS_DIR, REJOIN_FILE},
     disk::{Disk, DiskError, DiskFile},
@@ -90,11 +90,11 @@ impl EtcdFiles {
     ) -> Result<EtcdFiles, EtcdFilesError> {
         let original = EtcdPaths::new(root, wal_dir);
         let path = original.snap.join(DATABASE_FILE);
-        let record = AdoptionRecord::find(&*disk, &path)?;
+        let record = AdoptionRecord::find(&*disk, &original.snap)?;
         // Both names lead to the same file, so its lock outlasts the move.
         let paths = record.map_or_else(|| original.clone(), |it| etcd_dirs(&original, it.aside));
         let database = disk.open_read_only(&paths.snap.join(DATABASE_FILE))?;
-        if !database.try_lock()? || AdoptionRecord::find(&*disk, &path)? != record {
+        if !database.try_lock()? || AdoptionRecord::find(&*disk, &original.snap)? != record {
             return Err(EtcdFilesError::Locked(path));
         }
         let (root, wal_dir) = (root.to_owned(), wal_dir.map(Path::to_owned));
@@ -252,7 +252,7 @@ pub fn revert(
 ) -> Result<EtcdPaths, EtcdFilesError> {
     let original = EtcdPaths::new(root, wal_dir);
     let database = original.snap.join(DATABASE_FILE);
-    let record = AdoptionRecord::find(&*disk, &database)?.filter(|it| it.pledge != NO_PLEDGE);
+    let record = AdoptionRecord::find(&*disk, &original.snap)?.filter(|it| it.pledge != NO_PLEDGE);
     let record = record.ok_or_else(|| EtcdFilesError::NotAdopted(root.to_owned()))?;
     let kept = etcd_dirs(&original, record.aside);
     let is_split = matches!(record.stage, AdoptionStage::Moving | AdoptionStage::Returning(_));
@@ -279,6 +279,7 @@ pub fn revert(
         // Until the record changes, a failure leaves a member that can start.
         disk.create_dir(&reverted.wal)?;
         disk.create_dir(&reverted.snap)?;
+        replace_with_file(&*disk, &original.snap, &reverted.snap)?;
         files.save(AdoptionRecord { stage: AdoptionStage::Reverting(number), ..record })?;
         files.move_data_files(&original, &reverted)?;
         forget_member(&*disk, root)?;

@@ -9,7 +9,8 @@
 //! <data-dir>/member/peers    a file for each peer that has connected, and the roster
 //! <data-dir>/member/founded  empty; created together with the first log
 //! <data-dir>/member/rejoin   the record of the last automatic rejoin
-//! <data-dir>/member/snap/db  the record of an adoption, which keeps etcd from starting
+//! <data-dir>/member/snap/db  the record of an adoption, which keeps etcd from starting; from
+//!                            cluster version 0.11, a directory next to the record `adoption`
 //! ```
 //!
 //! Other files, such as certificates, are ignored. A directory is rejected, before anything in it
@@ -26,7 +27,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use self::error::{DataDirError, DataDirWarning};
-use super::adoption_record::{AdoptionRecord, AdoptionStage, DATABASE_FILE};
+use super::adoption_record::{
+    AdoptionRecord, AdoptionStage, DATABASE_FILE, MOVED_RECORD_FILE, has_database_file,
+};
 use super::aside::AsideKind;
 use super::disk::{Disk, DiskError, DiskLock, LockError, parent_of};
 use super::snapshot::{SnapshotError, SnapshotName, SnapshotReader};
@@ -254,7 +257,7 @@ impl DataDir {
             (self.snap.clone(), |name| {
                 has_extension(name, &["snap", "tmp", "broken"])
                     || AsideKind::is_known(name)
-                    || name == DATABASE_FILE
+                    || [DATABASE_FILE, MOVED_RECORD_FILE].contains(&name)
             }),
         ];
         for (index, (dir, _)) in dirs.iter().enumerate() {
@@ -313,8 +316,9 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     let has_format = check_format(disk, root)?;
     // `member/` may come from elsewhere, so the format file next to it does not vouch for it.
     check_format(disk, &root.join("member"))?;
-    let database = root.join("member/snap").join(DATABASE_FILE);
-    match AdoptionRecord::find(disk, &database)? {
+    let snap = root.join("member/snap");
+    let has_database = has_database_file(disk, &snap)?;
+    match AdoptionRecord::find(disk, &snap)? {
         Some(record) => match record.stage {
             AdoptionStage::Finished => {}
             AdoptionStage::Moving | AdoptionStage::Moved => {
@@ -324,7 +328,7 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
                 return Err(DataDirError::Reverting(root.to_owned()));
             }
         },
-        None if disk.exists(&database)? && !(has_format && has_callboard_member(disk, root)?) => {
+        None if has_database && !(has_format && has_callboard_member(disk, root)?) => {
             return Err(DataDirError::Etcd(root.to_owned()));
         }
         None => {}
@@ -334,7 +338,7 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     }
     if let Some(segment) = find_file(disk, &root.join("member/wal"), "wal")?
         && is_etcd_segment(&read_start(disk, &segment)?)
-        && !disk.exists(&database)?
+        && !has_database
     {
         return Err(DataDirError::EtcdWithoutDatabase(root.to_owned()));
     }

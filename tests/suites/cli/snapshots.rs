@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::FileTypeExt as _, process::Command, thread};
 
-use test_support::{http::Request, server::Server};
+use test_support::{clock::poll, http::Request, process::WAIT, server::Server};
 
 use crate::harness::{command, run, run_as_etcdctl, run_line, start_cluster, succeed};
 
@@ -127,12 +127,17 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
 fn a_marker_or_a_compressed_or_piped_snapshot_is_rejected_with_a_remedy() {
     let server = Server::start(&[]);
     fs::write(server.dir().join("a.db.gz"), b"\x1f\x8b\x08\x00").unwrap();
-    fs::copy(server.data_dir().join("member/snap/db"), server.dir().join("copy.db")).unwrap();
+    let snap = server.data_dir().join("member/snap");
+    poll(WAIT, || snap.join("db").is_dir().then_some(())).expect("db becomes a directory");
+    // Before cluster version 0.11, the record is the file `db`.
+    fs::copy(snap.join("adoption"), server.dir().join("copy.db")).unwrap();
+    fs::create_dir(server.dir().join("db")).unwrap();
     for (file, remedy) in [
         ("a.db.gz", "gzip -d"),
         ("-", "to a file"),
         ("/dev/stdin", "to a file"),
         ("copy.db", "only a marker"),
+        ("db", "only a marker"),
     ] {
         for args in
             [["restore", file, "new"], ["snapshot", "restore", file], ["snapshot", "status", file]]

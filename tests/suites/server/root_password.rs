@@ -98,7 +98,8 @@ fn a_lost_first_snapshot_does_not_open_the_cluster() {
     let mut server = Server::prepare(&[]).with(&flags).started();
     server.kill();
     let files = fs::read_dir(server.data_dir().join("member/snap")).unwrap();
-    let snapshots = files.map(|file| file.unwrap().path()).filter(|path| !path.ends_with("db"));
+    let snapshots =
+        files.map(|file| file.unwrap().path()).filter(|path| path.extension().is_some());
     let [snapshot] = &snapshots.collect::<Vec<_>>()[..] else { panic!("expected one snapshot") };
     fs::remove_file(snapshot).unwrap();
     server.restart();

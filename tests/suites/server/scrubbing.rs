@@ -14,7 +14,7 @@ fn flip(dir: &Path) {
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let found = paths.iter().rev().find_map(|path| {
-        let bytes = fs::read(path).unwrap();
+        let bytes = fs::read(path).ok()?; // `db` is a directory
         Some((path, bytes.windows(VALUE.len()).position(|part| part == VALUE.as_bytes())?))
     });
     let (path, at) = found.expect("a file has the value");

@@ -53,7 +53,7 @@ fn check_data_dir(dir: &Path) -> (bool, String) {
 fn member_files(server: &Server, dir: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(server.data_dir().join("member").join(dir)).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|path| !path.ends_with("db"));
+    paths.retain(|path| !path.ends_with("db") && !path.ends_with("adoption"));
     paths.sort();
     paths
 }

@@ -34,7 +34,7 @@ pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
     }
 }
 
-/// A backup job from the time of etcd may copy `member/snap/db`, and now saves only a marker. This is
+/// A backup job from the time of etcd may copy `member/snap/db`, which now holds no data. This is
 /// advice, because members know neither of volume snapshots nor of downloads before their restart.
 pub fn missing_backup(state: &ClusterState) -> Vec<Problem> {
     let is_reported =

@@ -28,12 +28,13 @@ use crate::{
     metrics::Metrics,
     published::{PublishedState, RewritePoint},
     storage::{
+        adoption_record,
         disk::{Disk, DiskError},
         snapshot::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader},
         state_file,
         wal::SnapshotMark,
     },
-    types::{Index, MemberId},
+    types::{ClusterVersion, Index, MemberId},
 };
 
 /// How long automatic snapshots are suspended after a failure.
@@ -86,6 +87,8 @@ pub struct SnapshotterDriver {
     peak_sizes: VecDeque<u64>,
     scrubber: Scrubber,
     clean_scrubs: u64,
+    /// When to try to make `member/snap/db` a directory. `None` once it is one.
+    replace_database_at: Option<Duration>,
 }
 
 impl SnapshotterDriver {
@@ -112,6 +115,7 @@ impl SnapshotterDriver {
             peak_sizes,
             scrubber,
             clean_scrubs,
+            replace_database_at: Some(Duration::ZERO),
         }
     }
 
@@ -152,6 +156,7 @@ impl SnapshotterDriver {
                 if self.is_due() && !self.has_just_failed() {
                     self.take_or_log(output);
                 }
+                self.replace_database();
                 self.scrub(output);
             }
         }
@@ -161,6 +166,21 @@ impl SnapshotterDriver {
     /// Returns the number of scrubbing passes that have found all files intact.
     pub fn clean_scrubs(&self) -> u64 {
         self.clean_scrubs
+    }
+
+    /// Makes `member/snap/db` a directory, once no release that needs the file can run on the data.
+    fn replace_database(&mut self) {
+        let SnapshotterDeps { disk, dir, published, .. } = &self.deps;
+        let Some(due) = self.replace_database_at else { return };
+        if published.state.load().cluster_version() < ClusterVersion::V0_11 || (self.clock)() < due
+        {
+            return;
+        }
+        let result = adoption_record::replace_with_directory(&**disk, dir.path());
+        self.replace_database_at = result.is_err().then(|| (self.clock)() + RETRY_AFTER);
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot make member/snap/db a directory; retrying later");
+        }
     }
 
     /// Performs the next step of scrubbing, if one is due.

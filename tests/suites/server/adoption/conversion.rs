@@ -6,10 +6,10 @@ use callboard::http::v3::pb::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
 use serde_json::json;
-use test_support::{grpc::Grpc, http::Client, server::Server};
+use test_support::{clock::poll, grpc::Grpc, http::Client, server::Server};
 
 use super::{
-    CALLBOARD, Member,
+    CALLBOARD, Member, WAIT,
     agreement::put,
     cluster::{keys, retry},
     run,
@@ -112,6 +112,7 @@ fn a_failed_revert_never_leads_back_to_the_old_data() {
     let json = r#"{"stage":"moved","pledge":7}"#;
     let crc = crc32c::crc32c(json.as_bytes());
     let record = format!("callboard adoption record, version 1, {crc:08x}\n{json}\n");
+    _ = fs::remove_dir(data.join("member/snap/db"));
     fs::write(data.join("member/snap/db"), record).unwrap();
     let files = member.files();
     member.adopt();
@@ -135,6 +136,36 @@ fn a_failed_revert_never_leads_back_to_the_old_data() {
 }
 
 #[test]
+fn the_database_cannot_be_copied_after_an_adoption() {
+    let mut member = Member::single(&[]);
+    put(&member, "key", "1");
+    member.server.terminate();
+    member.adopt();
+    member.server.wait_ready();
+    let data = member.server.data_dir();
+    let database = data.join("member/snap/db");
+    poll(WAIT, || database.is_dir().then_some(())).expect("db becomes a directory");
+    assert!(fs::copy(&database, data.with_file_name("copy.db")).is_err());
+    member.server.terminate();
+
+    let files = member.files();
+    member.start_etcd(&[]);
+    assert!(!member.server.wait_exit().success());
+    assert_eq!(member.files(), files);
+    member.adopt();
+    member.server.wait_ready();
+    put(&member, "later", "1");
+    assert!(!member.server.log().contains("snap/adoption"), "the record is a known file");
+    member.server.terminate();
+
+    let (is_reverted, said) = run(CALLBOARD, &["revert-adoption", data.to_str().unwrap()]);
+    assert!(is_reverted && !data.join("member/snap/adoption").exists(), "{said}");
+    member.start_etcd(&[]);
+    member.wait_serving();
+    assert_eq!(keys(&member).as_array().unwrap().len(), 1);
+}
+
+#[test]
 fn etcd_changes_nothing_in_a_directory_that_was_never_its_own() {
     let mut member = Member::single(&[]);
     put(&member, "key", "1");
@@ -150,7 +181,8 @@ fn etcd_changes_nothing_in_a_directory_that_was_never_its_own() {
         member.start_etcd(&[]);
         assert!(!member.server.wait_exit().success());
         assert_eq!(member.files(), files);
-        fs::remove_file(data.join("member/snap/db")).unwrap();
+        let database = data.join("member/snap/db");
+        fs::remove_file(&database).or_else(|_| fs::remove_dir(&database)).unwrap();
         member.start_callboard(&[]);
         member.server.wait_ready();
         assert_eq!(keys(&member).as_array().unwrap().len(), 1);
