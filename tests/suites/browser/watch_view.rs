@@ -116,6 +116,15 @@ fn a_restore_is_reported_and_hides_no_new_change() {
     let is_whole = "cell => cell.scrollWidth <= cell.clientWidth";
     let cells = "[...document.querySelectorAll('.watch-line .revision')]";
     assert_eq!(page.eval(&format!("{cells}.filter({is_whole}).length")), 3);
+
+    // A folder shows the revision of a change whose time was compacted.
+    dashboard.put("/other", "");
+    let latest = dashboard.call("maintenance/status", &json!({}))["header"]["revision"].take();
+    dashboard.call("kv/compaction", &json!({ "revision": latest }));
+    page.visit("#/keys/app/");
+    let cell = "document.querySelector('.folder-table tbody td:last-child')";
+    page.wait_until(&format!("{cell}?.textContent.startsWith('revision')"));
+    assert_eq!(page.eval(&format!("({is_whole})({cell})")), true);
 }
 
 #[test]
