@@ -203,7 +203,8 @@ impl Unary {
             _ => rpcs.api.require_data()?,
         }
         // A learner serves only status, serializable ranges, and the login they may require. Unlike in
-        // etcd, it also takes part in a purge, because its files have the values too.
+        // etcd, it also takes part in a purge, because its files have the values too. `snapshot
+        // save` relies on `ListTracked` to show that a learner is current.
         let is_for_purge = matches!(self, Unary::ListTracked | Unary::Defragment);
         if !is_for_purge && !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
             rpcs.api.reject_learner()?;
