@@ -248,10 +248,11 @@ fn data_directories_are_recovered_to_the_same_state() {
         let data_dir = temporary.path().join("data");
         let mut found = Vec::new();
         check_data_dir(&disk, &data_dir, None, &mut found).expect(name);
-        released::assert_same_text(
-            &format!("{name}-check.txt"),
-            std::str::from_utf8(&found).unwrap(),
-        );
+        // The recording has only the lines that its release printed.
+        let lines = std::str::from_utf8(&found).unwrap().split_inclusive('\n');
+        let (added, recorded): (String, String) = lines.partition(|it| it.contains("last entry"));
+        released::assert_same_text(&format!("{name}-check.txt"), &recorded);
+        assert!(added.starts_with("log       last entry: term 2, index "), "{added}");
 
         let new = SimDisk::new();
         DataDir::open(&new, Path::new("/data"), None).unwrap();
