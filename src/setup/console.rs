@@ -4,6 +4,8 @@ use std::{fmt::Display, io::Write};
 
 use callboard_client::{error::CommandError, settings::Environment};
 
+use crate::types::UnixNanos;
+
 /// Prints a command's report as the command proceeds.
 pub struct Console<'a> {
     pub environment: &'a Environment,
@@ -29,6 +31,12 @@ pub(super) fn explained(error: CommandError) -> String {
 /// Joins items with commas.
 pub(super) fn listed(items: impl IntoIterator<Item = impl Display>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+/// Formats a time in UTC.
+pub(super) fn time(time: UnixNanos) -> String {
+    let time = jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default();
+    time.strftime("%FT%TZ").to_string()
 }
 
 /// Formats the date of a Unix time.

@@ -37,6 +37,13 @@ pub(super) fn create_dir(path: &Path) -> Result<(), CommandError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path))
 }
 
+/// Creates a directory in `parent` for its owner alone, which lasts until the result is dropped.
+pub(super) fn create_temporary_dir(parent: &Path) -> Result<tempfile::TempDir, CommandError> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("callboard-").permissions(Permissions::from_mode(0o700));
+    builder.tempdir_in(parent).map_err(failed(parent))
+}
+
 /// Locks a directory against other `setup` commands until the result is dropped.
 pub(super) fn lock(dir: &Path) -> Result<File, CommandError> {
     let file = open(dir)?;

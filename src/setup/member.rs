@@ -3,17 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use callboard_client::{
-    error::CommandError,
-    rpc::{
-        RpcError,
-        api::{
-            callboardpb::AddReplicaRequest,
-            etcdserverpb::{Member, MemberAddRequest},
-        },
-        server_error::ServerErrorKind,
-    },
-};
+use callboard_client::{error::CommandError, rpc::api::etcdserverpb::Member};
 
 use super::{
     connection::Connection,
@@ -58,9 +48,8 @@ pub fn add_member(
     if let Some(id) = existing {
         console.print(format!("The cluster already has the {role} {name} ({id:x})."));
     } else {
-        let id;
-        (id, cluster.members) =
-            add(&Connection::new(&dir, ROOT, &cluster.endpoints)?, peer_urls, wants_replica)?;
+        let root = Connection::new(&dir, ROOT, &cluster.endpoints)?;
+        let id = cluster.add_member(&root, peer_urls, wants_replica)?;
         console.print(format!("Added the {role} {name} ({id:x}) to the cluster {:x}.", cluster.id));
     }
     cluster.record(&mut dir);
@@ -140,29 +129,4 @@ fn find_existing<'a>(
             .with_hint(format!("to replace it, first run `callboard member remove {id:x}`")));
     }
     Ok(existing)
-}
-
-/// Adds a learner or a replica. Returns its ID, and all members.
-fn add(
-    root: &Connection,
-    peer_urls: Vec<String>,
-    is_replica: bool,
-) -> Result<(u64, Vec<Member>), CommandError> {
-    let response = if is_replica {
-        root.call(AddReplicaRequest { peer_urls })
-    } else {
-        root.call(MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true })
-    };
-    let response = response.map_err(|error| {
-        let is_rejected = matches!(error, RpcError::Rejected { .. });
-        let has_learner = error.is(ServerErrorKind::TooManyLearners);
-        CommandError::from(error).with_hint(if has_learner {
-            "start the member that was added last, wait until it has its vote, and repeat the command"
-        } else if is_rejected {
-            "`callboard status` must show all members running; start or remove one that is not"
-        } else {
-            "repeat the command, which adds nothing twice"
-        })
-    })?;
-    Ok((response.member.map_or(0, |member| member.id), response.members))
 }

@@ -21,8 +21,10 @@ mod member_files;
 mod names;
 mod options;
 mod protocol;
+mod recovery_protocol;
 mod renew;
 mod replace_ca;
+mod restore;
 mod revoke;
 mod rollout;
 mod running_cluster;
@@ -37,12 +39,14 @@ pub use self::{
     console::Console,
     credentials::NewUser,
     directory::{BackupSettings, DirectorySelector},
-    host::{install_member, run_agent},
+    host::{LoadedSource, LocalBackup, LocalSource, install_member, run_agent},
     member::add_member,
     member_files::Port,
+    recovery_protocol::BackupSelection,
     renew::renew_certificates,
     replace_ca::replace_authority,
+    restore::restore_cluster,
     revoke::revoke_credentials,
-    rollout::{Policy, RolloutOptions},
+    rollout::{Policy, RestoreRequest, RestoreSource, RolloutOptions},
     take_over::take_over_cluster,
 };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_client::error::CommandError;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{console::explained, member_files::MemberFiles};
+use super::{console::explained, member_files::MemberFiles, recovery_protocol::RecoveryStep};
 
 /// The start of the agent's first line, which it prints before it reads the request.
 pub(super) const GREETING: &str = "callboard setup agent is ready";
@@ -30,6 +30,8 @@ pub(super) enum Request {
     },
     /// Waits until the member is ready. Returns its [`DataIds`].
     AwaitReady { seconds: u64 },
+    /// Carries out a step of `setup restore`, for the member that the files describe.
+    Recover { files: MemberFiles, overwrite: bool, step: RecoveryStep },
 }
 
 /// Why the agent has rejected a request.
@@ -183,18 +185,28 @@ impl Plan {
             Action::Reload | Action::Start => !self.changes.is_empty(),
         };
         if has_changes && self.unknown_version.is_some() {
-            let message = "these files are outdated: the host has been updated from a later copy";
-            return Err(CommandError::failure(message).with_hint(
-                "use the latest copy of the cluster's directory; if that is lost, pass --overwrite",
-            ));
+            return Err(outdated_copy());
         }
+        if action == Action::Start { self.check_paths() } else { Ok(()) }
+    }
+
+    /// Fails if the service cannot use a path that it needs to start.
+    pub fn check_paths(&self) -> Result<(), CommandError> {
         let paths = self.unusable_paths.iter().map(|(option, why)| format!("{option}: {why}"));
-        if action == Action::Start && !self.unusable_paths.is_empty() {
+        if !self.unusable_paths.is_empty() {
             return Err(CommandError::failure(paths.collect::<Vec<_>>().join("\n"))
                 .with_hint("correct the option, or prepare the path on the host"));
         }
         Ok(())
     }
+}
+
+/// Returns the error for files that lack the host's version of the directory.
+pub(super) fn outdated_copy() -> CommandError {
+    CommandError::failure("these files are outdated: the host has been updated from a later copy")
+        .with_hint(
+            "use the latest copy of the cluster's directory; if that is lost, pass --overwrite",
+        )
 }
 
 /// Returns the entry of [`Plan::restart_for`] for a process that is not of the `installed` release.

@@ -8,7 +8,11 @@ use callboard_client::{
     error::CommandError,
     rpc::{
         RpcError,
-        api::etcdserverpb::{Member, MemberListRequest},
+        api::{
+            callboardpb::AddReplicaRequest,
+            etcdserverpb::{Member, MemberAddRequest, MemberListRequest},
+        },
+        server_error::ServerErrorKind,
     },
     settings::Environment,
 };
@@ -119,6 +123,33 @@ impl RunningCluster {
             Observation::Running(cluster) => Ok(cluster),
             Observation::NoQuorum(error) => Err(error),
         }
+    }
+
+    /// Adds a learner or a replica. Returns its ID.
+    pub fn add_member(
+        &mut self,
+        root: &Connection,
+        peer_urls: Vec<String>,
+        is_replica: bool,
+    ) -> Result<u64, CommandError> {
+        let response = if is_replica {
+            root.call(AddReplicaRequest { peer_urls })
+        } else {
+            root.call(MemberAddRequest { peer_ur_ls: peer_urls, is_learner: true })
+        };
+        let response = response.map_err(|error| {
+            let is_rejected = matches!(error, RpcError::Rejected { .. });
+            let has_learner = error.is(ServerErrorKind::TooManyLearners);
+            CommandError::from(error).with_hint(if has_learner {
+                "start the member that was added last, wait until it has its vote, and repeat the command"
+            } else if is_rejected {
+                "`callboard status` must show all members running; start or remove one that is not"
+            } else {
+                "repeat the command, which adds nothing twice"
+            })
+        })?;
+        self.members = response.members;
+        Ok(response.member.map_or(0, |member| member.id))
     }
 
     /// Returns the cluster's entry for a member of the description.

@@ -21,6 +21,8 @@ pub enum AsideKind {
     Reverted,
     /// A member's files, after it was replaced.
     Corrupt,
+    /// A member's files, after `setup restore`. The data directory has this subdirectory too.
+    Replaced,
 }
 
 /// The number of a subdirectory. The first has no suffix, and records omit its number.
@@ -43,7 +45,7 @@ impl AsideNumber {
 impl AsideKind {
     /// Returns whether `name` is that of a subdirectory of any kind.
     pub fn is_known(name: &str) -> bool {
-        let all = [AsideKind::Etcd, AsideKind::Reverted, AsideKind::Corrupt];
+        let all = [AsideKind::Etcd, AsideKind::Reverted, AsideKind::Corrupt, AsideKind::Replaced];
         all.iter().any(|kind| kind.number_of(name).is_some())
     }
 
@@ -96,11 +98,13 @@ impl AsideKind {
             AsideKind::Etcd => "etcd",
             AsideKind::Reverted => "reverted",
             AsideKind::Corrupt => "corrupt",
+            AsideKind::Replaced => "replaced",
         };
         if number.is_first() { stem.to_owned() } else { format!("{stem}-{}", number.0) }
     }
 
-    fn number_of(self, name: &str) -> Option<AsideNumber> {
+    /// Returns the number in the name of a subdirectory of this kind.
+    pub(super) fn number_of(self, name: &str) -> Option<AsideNumber> {
         let suffix = name.split_once('-').map_or(Some(1), |(_, suffix)| suffix.parse().ok());
         suffix.map(AsideNumber).filter(|&number| self.name(number) == name)
     }

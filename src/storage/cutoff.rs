@@ -16,6 +16,8 @@ pub enum ReplayLimit {
     Revision(Revision),
     /// Before the entry with this index.
     BeforeIndex(Index),
+    /// After the last entry of the log.
+    End,
 }
 
 impl fmt::Display for ReplayLimit {
@@ -23,6 +25,7 @@ impl fmt::Display for ReplayLimit {
         match self {
             ReplayLimit::Revision(revision) => write!(f, "revision {revision}"),
             ReplayLimit::BeforeIndex(index) => write!(f, "the state before index {index}"),
+            ReplayLimit::End => f.write_str("the end of its log"),
         }
     }
 }
@@ -50,6 +53,7 @@ impl Cutoff {
         let is_within = match self.limit {
             ReplayLimit::Revision(revision) => meta.revision <= revision,
             ReplayLimit::BeforeIndex(index) => meta.index < index,
+            ReplayLimit::End => true,
         };
         if !is_within {
             self.later_snapshot = Some((meta.index, meta.revision));
@@ -74,6 +78,7 @@ impl Cutoff {
                     state.revision < revision || (state.revision == revision && keeps_revision)
                 }
                 ReplayLimit::BeforeIndex(index) => state.applied_index.next() < index,
+                ReplayLimit::End => true,
             };
         if is_within {
             self.previous_revision = state.revision;

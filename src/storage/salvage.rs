@@ -70,12 +70,22 @@ pub fn load(
         return Err(SalvageError::NotDataDir);
     }
     let data_dir = DataDir::inspect(&**disk, root, wal_dir)?;
-    if !Wal::exists(&**disk, data_dir.wal())? {
+    read(disk, data_dir.snap(), data_dir.wal(), limit)
+}
+
+/// Like [`load`], but takes no lock. It can fail if a running member removes a file meanwhile.
+pub fn read(
+    disk: &Arc<dyn Disk>,
+    snapshot_dir: &Path,
+    wal_dir: &Path,
+    limit: ReplayLimit,
+) -> Result<ImportedDatabase, SalvageError> {
+    if !Wal::exists(&**disk, wal_dir)? {
         return Err(SalvageError::NoLog);
     }
-    let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
+    let snapshots = SnapshotDir::new(Arc::clone(disk), snapshot_dir);
     let mut cutoff = Cutoff::new(limit);
-    let result = recovery::read_until(disk, data_dir.wal(), &snapshots, &mut cutoff);
+    let result = recovery::read_until(disk, wal_dir, &snapshots, &mut cutoff);
     let too_old = cutoff.later_snapshot.map(|(index, revision)| SalvageError::TooOld {
         limit,
         index,
@@ -97,6 +107,7 @@ pub fn load(
     }
     let (index, revision) = (recovered.state.applied_index, recovered.state.revision);
     match limit {
+        ReplayLimit::End => {}
         ReplayLimit::Revision(wanted) if revision == wanted => {}
         ReplayLimit::BeforeIndex(next) if index.next() == next => {}
         ReplayLimit::Revision(wanted) if revision > wanted => {
@@ -105,13 +116,16 @@ pub fn load(
         }
         _ => return Err(SalvageError::NotReached { limit, index, revision }),
     }
-    let notices = describe(&recovered, &cutoff);
+    let mut notices = describe(&recovered);
+    if limit != ReplayLimit::End {
+        notices.extend(describe_omissions(&recovered, &cutoff));
+    }
     let Recovered { state, meta, .. } = recovered;
     let meta = state_file::meta_of(&state, meta.cluster_id, meta.member_id);
     Ok(ImportedDatabase { state, meta, is_from_etcd: false, notices })
 }
 
-fn describe(recovered: &Recovered, cutoff: &Cutoff) -> Vec<String> {
+fn describe(recovered: &Recovered) -> Vec<String> {
     let Recovered { state, report, snapshot, invalid, meta, .. } = recovered;
     let mut notices: Vec<String> =
         invalid.iter().map(|it| format!("skipped a corrupt snapshot: {}", it.error)).collect();
@@ -128,6 +142,12 @@ fn describe(recovered: &Recovered, cutoff: &Cutoff) -> Vec<String> {
             describe_range(committed.next(), last)
         ));
     }
+    notices
+}
+
+fn describe_omissions(recovered: &Recovered, cutoff: &Cutoff) -> Vec<String> {
+    let (last, report, mut notices) =
+        (recovered.state.applied_index, &recovered.report, Vec::new());
     let counts: Vec<String> =
         cutoff.left_out.iter().map(|(kind, count)| format!("{kind} ({count})")).collect();
     notices.push(if counts.is_empty() {

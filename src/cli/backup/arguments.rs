@@ -1,6 +1,6 @@
 //! The command lines of `callboard backup`.
 
-use std::{ffi::OsString, path::PathBuf};
+use std::{ffi::OsString, num::ParseIntError, path::PathBuf};
 
 use callboard_client::settings;
 use callboard_ctl::keys::revision_times::RevisionOrTime;
@@ -109,13 +109,13 @@ pub(super) struct SourceArgs {
     pub(super) allow_unencrypted: bool,
     /// Cluster ID, if the location holds backups of several clusters [default: from --dir]
     #[arg(long, value_name = "ID")]
-    #[arg(value_parser = |text: &str| u64::from_str_radix(text.trim(), 16).map(ClusterId))]
+    #[arg(value_parser = parse_cluster_id)]
     pub(super) cluster: Option<ClusterId>,
 }
 
 /// The arguments that select a restore point, and the space in which to restore it.
 #[derive(clap::Args)]
-pub(super) struct PointArgs {
+pub(in crate::cli) struct PointArgs {
     /// Time to restore, such as 14:30, 2026-01-31T14:30:00Z or 10m (ago) [default: latest]
     #[arg(long, conflicts_with_all = ["revision", "to"])]
     time: Option<String>,
@@ -131,7 +131,24 @@ pub(super) struct PointArgs {
     to: Option<String>,
     /// Directory for a temporary, unencrypted copy of the data [default: $TMPDIR]
     #[arg(long, value_name = "DIR")]
-    pub(super) scratch_dir: Option<PathBuf>,
+    pub(in crate::cli) scratch_dir: Option<PathBuf>,
+}
+
+impl PointArgs {
+    /// Returns the name and the value of the flag that selects the point, if any does.
+    pub(in crate::cli) fn flag(&self) -> Option<(&'static str, String)> {
+        let flags = [
+            ("time", self.time.clone()),
+            ("revision", self.revision.map(|it| it.to_string())),
+            ("position", self.position.map(|it| it.to_string())),
+            ("to", self.to.clone()),
+        ];
+        flags.into_iter().find_map(|(name, value)| Some((name, value?)))
+    }
+}
+
+pub(in crate::cli) fn parse_cluster_id(text: &str) -> Result<ClusterId, ParseIntError> {
+    u64::from_str_radix(text.trim(), 16).map(ClusterId)
 }
 
 fn parse_position(text: &str) -> Result<LogPosition, &'static str> {
@@ -187,7 +204,7 @@ pub(super) fn context(client_options: &[OsString]) -> Option<String> {
 }
 
 /// Returns the restore point selected on the command line.
-pub(super) fn restore_point(args: &PointArgs) -> Result<RestorePoint, CommandError> {
+pub(in crate::cli) fn restore_point(args: &PointArgs) -> Result<RestorePoint, CommandError> {
     let (flag, text) = match args {
         PointArgs { position: Some(position), .. } => return Ok(RestorePoint::Position(*position)),
         PointArgs { revision: Some(n), .. } => return Ok(RestorePoint::Revision(Revision(*n))),

@@ -11,7 +11,7 @@ use crate::{
 
 /// The reason that a `backup` command failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CommandError {
+pub(in crate::cli) enum CommandError {
     #[error("no backup location specified; use --from LOCATION")]
     NoLocation,
     #[error(

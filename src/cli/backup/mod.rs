@@ -4,10 +4,12 @@
 
 mod arguments;
 mod error;
+mod for_setup;
 mod member;
 mod point;
 mod prefix;
 mod progress;
+mod replay;
 mod scratch;
 mod selection;
 mod source;
@@ -19,21 +21,25 @@ use callboard_ctl::backup::{BackupClient, ComparedBackup, Expectation, PrefixOpt
 use clap::ArgMatches;
 use jiff::Timestamp;
 
-pub(super) use self::arguments::{BackupArgs, after_client_options};
+pub(super) use self::{
+    arguments::{BackupArgs, PointArgs, after_client_options, parse_cluster_id, restore_point},
+    for_setup::read as read_for_setup,
+};
 use self::{
-    arguments::{BackupCommand, PointArgs, RestoreArgs, SourceArgs, VerifyArgs},
+    arguments::{BackupCommand, RestoreArgs, SourceArgs, VerifyArgs},
     error::CommandError,
     point::{Warning, format_time},
+    replay::{restore, restore_leniently},
     scratch::Scratch,
     selection::Selection,
-    source::{RecordedCluster, Source},
+    source::Source,
 };
 use super::{StdStreams, ToolResult, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
     storage::{
-        backup::{BackupError, FileName, RestorePoint, Restored, lineage},
+        backup::{FileName, RestorePoint, Restored, lineage},
         v3,
     },
 };
@@ -84,11 +90,7 @@ pub(super) fn run(
         }
         BackupCommand::Restore(args) => {
             let source = open(&args.source, Some(&args.point), &mut client)?;
-            if let Some(RecordedCluster { id, dir, successor: Some(later), .. }) = source.recorded()
-            {
-                let (dir, recorded, later) = (dir.clone(), *id, *later);
-                return Err(CommandError::Superseded { dir, recorded, later }.into());
-            }
+            source.check_not_superseded()?;
             match &args.only {
                 Some(prefix) => restore_prefix(source, args, prefix, streams, &client)?,
                 None => restore_member(source, args, streams, &client)?,
@@ -177,31 +179,7 @@ fn comparison(restored: &Restored, expectation: Expectation) -> ComparedBackup {
     }
 }
 
-/// Returns the state at `point`, or an earlier state and a warning that says so.
-fn restore(
-    source: &mut Source,
-    point: RestorePoint,
-    scratch: &Scratch,
-) -> Result<(Restored, Option<Warning>), CommandError> {
-    let (_, warning) = point::resolve(&source.catalog()?, point)?;
-    let restored =
-        super::memory_check::while_loading(None, || source.restore(point, scratch.path()))?;
-    let found = restored.state.revision;
-    let warning = match point {
-        RestorePoint::Revision(wanted) if wanted != found => {
-            let text = format!(
-                "revision {wanted} cannot be restored: one log entry takes the cluster from \
-                 revision {found} past it"
-            );
-            Some(Warning { text, after_end: None, has_keys: false })
-        }
-        _ => warning,
-    };
-    Ok((restored, warning))
-}
-
-/// Restores the selected point, and returns any warning. With `--accept-earlier`, a corrupt log file
-/// counts as missing.
+/// Restores the selected point, and returns any warning.
 fn restore_selected(
     source: &mut Source,
     args: &RestoreArgs,
@@ -209,20 +187,10 @@ fn restore_selected(
 ) -> Result<(Restored, Scratch, Option<Warning>), CommandError> {
     let point = arguments::restore_point(&args.point)?;
     let scratch = Scratch::create(args.point.scratch_dir.as_ref())?;
-    loop {
-        let error = match restore(source, point, &scratch) {
-            Ok((restored, warning)) => return Ok((restored, scratch, warning)),
-            Err(error) => error,
-        };
-        let CommandError::Backup(BackupError::Corrupt(name, _)) = &error else { return Err(error) };
-        match FileName::parse(name).filter(|file| !file.is_full()) {
-            Some(_) if !args.accept_earlier => {
-                return Err(CommandError::Earlier(error.to_string()));
-            }
-            Some(log) if source.omit(&log) => streams.print_error(format_args!("warning: {error}")),
-            _ => return Err(error),
-        }
-    }
+    let warn = |error: &CommandError| streams.print_error(format_args!("warning: {error}"));
+    let (restored, warning) =
+        restore_leniently(source, point, &scratch, args.accept_earlier, warn)?;
+    Ok((restored, scratch, warning))
 }
 
 /// Fails if the keys are known to be earlier than the requested ones, unless that is accepted.

@@ -89,6 +89,27 @@ impl Source {
         self.recorded.as_ref()
     }
 
+    /// Fails if the cluster's ID comes from a directory that seems to have missed a restore.
+    pub(super) fn check_not_superseded(&self) -> Result<(), CommandError> {
+        match &self.recorded {
+            Some(RecordedCluster { id, dir, successor: Some(later), .. }) => {
+                Err(CommandError::Superseded { dir: dir.clone(), recorded: *id, later: *later })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the other backups in the location to an error, because a restore begins a new one.
+    pub(super) fn name_other_clusters(&self, error: CommandError) -> CommandError {
+        match self.recorded.as_ref().filter(|recorded| !recorded.others.is_empty()) {
+            Some(RecordedCluster { others, .. }) => CommandError::Shortfall(format!(
+                "{error}; for a point before a restore, select its cluster with --cluster: {}",
+                listed(others)
+            )),
+            None => error,
+        }
+    }
+
     /// Makes the downloads report their progress on standard error.
     pub(super) fn with_progress(self) -> Source {
         Source { target: Box::new(ProgressTarget::new(self.target)), ..self }

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod members;
+mod restore;
 mod shared_flags;
 
 use callboard_client::settings::Environment;
@@ -31,11 +32,16 @@ enum SetupCommand {
     Renew(credentials::RenewArgs),
     Revoke(credentials::RevokeArgs),
     ReplaceCa(credentials::ReplaceCaArgs),
+    Restore(Box<restore::RestoreArgs>),
     TakeOver(members::TakeOverArgs),
     Host(members::HostArgs),
-    /// Carry out one request of `setup apply` on a host
+    /// Carry out one request of `setup apply` or `setup restore` on a host
     #[command(hide = true)]
-    Agent,
+    Agent {
+        /// Another agent has started this one with the service's variables
+        #[arg(long)]
+        has_service_environment: bool,
+    },
 }
 
 pub(super) fn run(
@@ -53,9 +59,12 @@ pub(super) fn run(
         SetupCommand::Renew(args) => args.run(console),
         SetupCommand::Revoke(args) => args.run(console),
         SetupCommand::ReplaceCa(args) => args.run(console),
+        SetupCommand::Restore(args) => args.run(console),
         SetupCommand::TakeOver(args) => args.run(console),
         SetupCommand::Host(args) => args.run(console),
-        SetupCommand::Agent => run_agent(console),
+        SetupCommand::Agent { has_service_environment } => {
+            run_agent(has_service_environment, restore::read_source, console)
+        }
     };
     result.map_err(|error| {
         let text = error.explanation.unwrap_or(error.message);

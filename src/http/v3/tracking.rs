@@ -1,6 +1,6 @@
 //! The `Tracking` service. These RPCs are a Callboard extension.
 
-use std::ops::Bound;
+use std::{ops::Bound, path::Path};
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ use crate::{
     service::caller::RequestContext,
     storage::{
         apply::Applied,
-        aside,
+        aside::{self, AsideKind},
         disk::RealDisk,
         etcd_dir::EtcdPaths,
         mvcc::{State, kept::KeptVersions},
@@ -38,10 +38,11 @@ impl RpcHandlers {
     ) -> Result<ListTrackedResponse, RpcError> {
         self.require_current_root(caller).await?;
         let settings = &self.api.settings;
-        let paths = EtcdPaths::new(&settings.data_dir, settings.wal_dir.as_deref());
+        let root = settings.data_dir.clone();
+        let paths = EtcdPaths::new(&root, settings.wal_dir.as_deref());
         let list = move |state: &State| {
             let kept = state.kept().cloned().unwrap_or_default();
-            let set_aside = if kept.purged_at.0 > 0 { set_aside(paths) } else { Vec::new() };
+            let set_aside = if kept.purged_at.0 > 0 { set_aside(&root, paths) } else { Vec::new() };
             let purges = kept.purges.starting_at(b"");
             let response = ListTrackedResponse {
                 header: None,
@@ -136,8 +137,13 @@ impl RpcHandlers {
 }
 
 /// Returns the directories with files that were set aside, or their parents if those cannot be read.
-fn set_aside(EtcdPaths { snap, wal }: EtcdPaths) -> Vec<String> {
-    let found = aside::directories(&RealDisk, [&snap, &wal]).unwrap_or_else(|_| vec![snap, wal]);
+fn set_aside(root: &Path, EtcdPaths { snap, wal }: EtcdPaths) -> Vec<String> {
+    let mut found =
+        aside::directories(&RealDisk, [&snap, &wal]).unwrap_or_else(|_| vec![snap, wal]);
+    match AsideKind::Replaced.numbers(&RealDisk, root) {
+        Ok(numbers) => found.extend(numbers.iter().map(|&it| AsideKind::Replaced.path(root, it))),
+        Err(_) => found.push(root.to_owned()),
+    }
     found.iter().map(|path| path.display().to_string()).collect()
 }
 

@@ -27,6 +27,7 @@ use crate::{
 };
 
 /// What a cluster's directory says about the cluster's backup.
+#[derive(Default)]
 pub struct BackupSettings {
     /// The directory, as it is shown to the user.
     pub dir: PathBuf,

@@ -105,7 +105,8 @@ impl ClusterDir {
         sorted_texts(&urls)
     }
 
-    pub(super) fn as_known(&self, member: &MemberAddress) -> KnownMember {
+    /// Returns the record of a member as a voter at its described addresses.
+    pub fn as_known(&self, member: &MemberAddress) -> KnownMember {
         KnownMember {
             peer_urls: self.peer_urls(member),
             client_urls: self.client_urls(member),
@@ -135,6 +136,17 @@ impl ClusterDir {
             self.state.phase == Phase::New || self.state.members.contains_key(&it.name)
         };
         self.description.members().into_iter().filter(is_listed).collect()
+    }
+
+    /// Returns the names of the members that are described, or that the cluster is known to have.
+    pub fn member_names(&self) -> BTreeSet<String> {
+        let described = self.description.members().into_iter().map(|member| member.name);
+        described.chain(self.state.members.keys().cloned()).collect()
+    }
+
+    /// Returns the cluster's ID, or 0 if the directory has never recorded one.
+    pub fn cluster_id(&self) -> u64 {
+        u64::from_str_radix(&self.state.cluster_id, 16).unwrap_or_default()
     }
 
     /// Returns the described members that have a directory.
@@ -346,14 +358,19 @@ impl ClusterDir {
 
     /// Records that a described member is being added, perhaps in place of one with the same name.
     pub fn begin_member(&mut self, member: &MemberAddress) {
-        for authority in &mut self.authorities {
-            authority.mark_replaced(&member.name);
-        }
+        self.mark_replaced(&member.name);
         let known = self.as_known(member);
         self.state.attempts.remove(&member.name);
         self.state.members.retain(|_, other| other.peer_urls != known.peer_urls);
         self.state.members.insert(member.name.clone(), known);
         (self.state.phase, self.state.founding) = (Phase::Established, None);
+    }
+
+    /// Records that a member's certificates so far are those of its predecessor.
+    pub fn mark_replaced(&mut self, name: &str) {
+        for authority in &mut self.authorities {
+            authority.mark_replaced(name);
+        }
     }
 
     /// Removes a member from the directory.

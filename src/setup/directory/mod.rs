@@ -32,7 +32,7 @@ use self::{authority::Authority, description::Description, staged::StagedDir, st
 pub(super) use self::{
     authority::{DAY_SECONDS, Owner, ReplacementStep},
     certificates::{Renewal, random_word, user_dir},
-    state::{Attempt, Fault, Founding, KnownMember, Phase},
+    state::{Attempt, Fault, Founding, KnownMember, Phase, Recovery, RecoveryResult},
 };
 pub use self::{backup::BackupSettings, contexts::DirectorySelector};
 use super::{

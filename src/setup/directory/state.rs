@@ -49,6 +49,8 @@ pub struct State {
     pub days: BTreeMap<String, u32>,
     /// Present until the cluster is established.
     pub founding: Option<Founding>,
+    /// Present from the confirmation of `setup restore` until that has finished.
+    pub recovery: Option<Recovery>,
     /// The members as the cluster has last listed them, or else the founders.
     pub members: BTreeMap<String, KnownMember>,
     /// The members whose last update has not succeeded.
@@ -68,6 +70,39 @@ pub struct State {
 pub struct Founding {
     pub token: String,
     pub root_password_hash: String,
+}
+
+/// A `setup restore` that has begun. It is recorded before any member is stopped.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Recovery {
+    /// The command with the flags that select the source. They tell a repetition from a new restore.
+    pub command: String,
+    /// The position in the backup that has been confirmed. A time such as `10m` would move.
+    pub position: Option<String>,
+    /// The members that are to vote in the new cluster.
+    pub voters: BTreeSet<String>,
+    /// The members that are to be its replicas.
+    pub replicas: BTreeSet<String>,
+    /// The members that have a new host at another address.
+    pub moved: BTreeSet<String>,
+    /// The members whose hosts are new, and have new keys.
+    pub rekeyed: BTreeSet<String>,
+    /// The result, once the first member has its data. The cluster ID is then the new one, and only
+    /// then may a member start.
+    pub result: Option<RecoveryResult>,
+}
+
+/// The data with which a restored cluster begins.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct RecoveryResult {
+    /// The ID of the cluster that has been replaced, in hexadecimal.
+    pub former_cluster_id: String,
+    /// The revision of the source.
+    pub source_revision: u64,
+    /// The revision at which the new cluster begins.
+    pub first_revision: u64,
 }
 
 /// Something that is wrong with a member or its cluster.
@@ -150,6 +185,10 @@ mod tests {
         // The conversion of a directory removes this field.
         let current = text.replace("locked-out-of = [\"n1\"]\n", "");
         assert_eq!(toml::to_string(&parsed).unwrap(), current);
+
+        let text = include_str!("../../../tests/golden/formats/setup-v1/state-recovery.toml");
+        let parsed: BTreeMap<String, Recovery> = toml::from_str(text).unwrap();
+        assert_eq!(toml::to_string(&parsed).unwrap(), text);
 
         for text in [
             include_str!("../../../tests/golden/formats/setup-v1/state-attempts.toml"),

@@ -1,34 +1,45 @@
-//! `callboard setup agent`: carries out one request of `setup apply` on a host.
+//! `callboard setup agent`: carries out one request of `setup apply` or `setup restore` on a host.
 
 use std::{
-    io,
+    io::{self, Write as _},
     path::Path,
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
 use callboard_client::error::CommandError;
+use callboard_common::platform::own_executable;
 
 use super::{
     checks,
     installation::Installation,
+    installed::installed_path,
     probe,
+    recovery::{self, ReadSource},
     service::{POLL_INTERVAL, Service, with_log},
 };
 use crate::{
     config::PACKAGED_FILE,
     setup::{
         console::Console,
-        member_files::MemberFiles,
+        files,
+        member_files::{ENVIRONMENT, MemberFiles},
         protocol::{
             Action, AgentError, DataIds, GREETING, Request, ServiceState, StoredData,
             encode_response,
         },
+        recovery_protocol::Source,
     },
 };
 
 /// Reads a request from the last line of the standard input, and prints the response.
-pub fn run_agent(console: &mut Console<'_>) -> Result<(), CommandError> {
+/// `has_service_environment` is whether another agent has started this one with the unit's variables.
+pub fn run_agent(
+    has_service_environment: bool,
+    read_source: ReadSource,
+    console: &mut Console<'_>,
+) -> Result<(), CommandError> {
     console.print(GREETING);
     // `sudo` leaves a password that it has not needed in the input.
     let line = io::stdin().lines().map_while(Result::ok).last().unwrap_or_default();
@@ -46,8 +57,38 @@ pub fn run_agent(console: &mut Console<'_>) -> Result<(), CommandError> {
         Request::AwaitReady { seconds } => {
             encode_response(&await_ready(Duration::from_secs(seconds)).map_err(AgentError::from))
         }
+        Request::Recover { files, overwrite, step } => {
+            if matches!(step.source(), Some(Source::Backup(..))) && !has_service_environment {
+                return repeat_in_service_environment(&line, &files);
+            }
+            recovery::respond(&files, overwrite, &step, read_source)
+        }
     });
     Ok(())
+}
+
+/// Passes a request to an agent that has the variables of the member's next start, such as the
+/// credentials for a bucket.
+fn repeat_in_service_environment(request: &str, new: &MemberFiles) -> Result<(), CommandError> {
+    let service = Service::inspect()?;
+    let variables = service.variables(|path| {
+        if path == installed_path(ENVIRONMENT) {
+            Ok(new.others.get(ENVIRONMENT).cloned())
+        } else {
+            files::read_if_exists(path)
+        }
+    })?;
+    let mut agent = Command::new(own_executable());
+    agent.args(["setup", "agent", "--has-service-environment"]).stdin(Stdio::piped());
+    agent.envs(service.home().map(|home| ("HOME", home))).envs(variables);
+    let status = agent.spawn().and_then(|mut agent| {
+        let written = writeln!(agent.stdin.take().expect("it is piped"), "{request}");
+        agent.wait().and_then(|status| written.map(|()| status))
+    });
+    match status.map_err(|error| CommandError::io("cannot run the agent", &error))? {
+        status if status.success() => Ok(()),
+        status => Err(CommandError::failure(format!("the agent has ended with {status}"))),
+    }
 }
 
 fn install(

@@ -1,10 +1,11 @@
 //! Checks that a member's files fit together, and that they fit this host.
 
-use std::{collections::BTreeSet, fs, io, net::TcpListener, path::Path, sync::Arc};
+use std::{collections::BTreeSet, fs, io, net::TcpListener, path::Path};
 
 use callboard_client::error::CommandError;
 
 use super::{
+    data_paths::DataPaths,
     installed::{CONFIG_COPY, INSTALLED_DIR, installed_path},
     service::Service,
 };
@@ -20,10 +21,6 @@ use crate::{
         protocol::{DataIds, StoredData},
     },
     startup::network::discovery::assign_member_ids,
-    storage::{
-        disk::RealDisk,
-        wal::{WalOptions, WalReplay},
-    },
     tls::{
         name_revocation::is_revoked,
         summary::{CertificateSummary, parse_revocations},
@@ -146,14 +143,11 @@ pub(super) fn local_variables(service: &Service) -> Result<BTreeSet<String>, Com
 
 /// Identifies the data in a member's directories, which may be in use.
 pub(super) fn stored_data(config: &Config) -> StoredData {
-    let data_dir = &config.data_dir;
-    let wal_dir = config.wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal"));
-    if !(holds_store(data_dir) || holds_store(&wal_dir) || data_dir.join("proxy").exists()) {
+    let paths = DataPaths::of(config);
+    if !(holds_store(&paths.root) || holds_store(&paths.wal) || paths.root.join("proxy").exists()) {
         return StoredData::Empty;
     }
-    let open = || WalReplay::open_all(Arc::new(RealDisk), &wal_dir, WalOptions::default());
-    // A running member may just be removing a segment.
-    open().or_else(|_| open()).map_or(StoredData::Unreadable, |wal| {
+    paths.open_log().map_or(StoredData::Unreadable, |wal| {
         StoredData::Of(DataIds { cluster: wal.meta().cluster_id.0, member: wal.meta().member_id.0 })
     })
 }

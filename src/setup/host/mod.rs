@@ -1,23 +1,28 @@
 //! `callboard setup host`: installs a member's directory for the service, and starts the service.
 //! `setup agent` does the same for `setup apply`.
 //!
-//! Every check precedes the first change. Neither command changes the data directory or
-//! `/etc/default/callboard`.
+//! Every check precedes the first change. Only the steps of a [`recovery`] change the data
+//! directory, and nothing changes `/etc/default/callboard`.
 
 mod agent;
 mod checks;
+mod data_paths;
 mod installation;
 mod installed;
 mod paths;
 mod probe;
+mod recovery;
 mod service;
 
 use std::path::Path;
 
 use callboard_client::error::CommandError;
 
-pub use self::agent::run_agent;
 pub(super) use self::installed::{CONFIG_COPY, INSTALLED_DIR, RECORD, Record, installed_path};
+pub use self::{
+    agent::run_agent,
+    recovery::{LoadedSource, LocalBackup, LocalSource},
+};
 use self::{installation::Installation, service::Progress};
 use super::{
     console::{Console, listed},

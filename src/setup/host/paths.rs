@@ -45,7 +45,7 @@ pub(super) fn find_unusable(
         } else if usage != Usage::Read && service.is_read_only(&path) {
             Err(io::Error::other("the unit makes it read-only with ProtectSystem"))
         } else {
-            platform::as_user(&account, &|| check(&path, usage))
+            platform::as_user(&account, || check(&path, usage)).flatten()
         };
         if let Err(error) = result {
             let verb = if usage == Usage::Read { "read" } else { "write" };

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     net::{TcpStream, ToSocketAddrs as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::Command,
     thread,
@@ -23,6 +24,7 @@ use crate::{
 };
 
 const UNIT: &str = "callboard.service";
+const STATE_ROOT: &str = "/var/lib";
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a member must have listened for peers before it counts as waiting for them.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
@@ -130,7 +132,7 @@ impl Service {
     /// Returns the directories that systemd creates for the service.
     pub fn managed_directories(&self) -> Vec<PathBuf> {
         let kinds = [
-            ("StateDirectory", "/var/lib"),
+            ("StateDirectory", STATE_ROOT),
             ("LogsDirectory", "/var/log"),
             ("RuntimeDirectory", "/run"),
             ("CacheDirectory", "/var/cache"),
@@ -163,6 +165,14 @@ impl Service {
 
     /// Returns the flags and variables of the member's next start, with `extra` after the flags.
     pub fn inputs(&self, extra: &[OsString]) -> Result<(Flags, Variables), CommandError> {
+        unit_environment::inputs(self.variables(files::read_if_exists)?, extra)
+    }
+
+    /// Returns the variables of the unit, whose environment files `read` returns.
+    pub fn variables(
+        &self,
+        read: impl Fn(&Path) -> Result<Option<String>, CommandError>,
+    ) -> Result<BTreeMap<String, String>, CommandError> {
         let mut variables = BTreeMap::new();
         for word in words(self.value("Environment"))? {
             if let Some((name, value)) = word.to_string_lossy().split_once('=') {
@@ -170,10 +180,27 @@ impl Service {
             }
         }
         for path in self.environment_files() {
-            let text = files::read_if_exists(path)?.unwrap_or_default();
-            variables.extend(assignments(&text));
+            variables.extend(assignments(&read(path)?.unwrap_or_default()));
         }
-        unit_environment::inputs(variables, extra)
+        Ok(variables)
+    }
+
+    /// Returns the home directory of the service's user, if the unit names a user that has one.
+    pub fn home(&self) -> Option<String> {
+        let entry = output_of("getent", &["passwd", self.words("User").next()?]).ok()?;
+        Some(entry.split(':').nth(5)?.to_owned())
+    }
+
+    /// Creates the state directories and gives them to the service's user, as a start would.
+    pub fn prepare_state_directories(&self) -> Result<(), CommandError> {
+        let Account { user, group, .. } = self.account()?;
+        for dir in self.words("StateDirectory").map(|name| Path::new(STATE_ROOT).join(name)) {
+            files::create_dir(&dir)?;
+            if dir.metadata().map_err(files::failed(&dir))?.uid() != user {
+                output_of("chown", &["-RH", &format!("{user}:{group}"), &dir.to_string_lossy()])?;
+            }
+        }
+        Ok(())
     }
 }
 

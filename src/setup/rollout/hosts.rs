@@ -21,6 +21,7 @@ use crate::{
         console::explained,
         files::quoted,
         protocol::{Action, AgentError, GREETING, Request, decode_response, reported_release},
+        recovery_protocol::RecoveryStep,
     },
     types::Version,
 };
@@ -28,6 +29,8 @@ use crate::{
 const AGENT: &str = "callboard setup agent";
 /// The lowest time limit of a step, whatever `--wait` says.
 const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(30);
+/// The lowest time limit of a step that reads all data.
+const DATA_TIMEOUT_MIN: Duration = Duration::from_hours(1);
 /// The `TimeoutStopSec` of the packaged unit.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 /// The slowest link for which an upload has enough time.
@@ -129,6 +132,10 @@ impl Hosts {
         let limit = match request {
             Request::AwaitReady { seconds } => STEP_TIMEOUT_MIN + Duration::from_secs(*seconds),
             Request::Install { action: Action::Start, .. } => self.step_timeout + STOP_TIMEOUT,
+            Request::Recover { step: RecoveryStep::SetAside, .. } => {
+                self.step_timeout + STOP_TIMEOUT
+            }
+            Request::Recover { .. } => self.step_timeout.max(DATA_TIMEOUT_MIN),
             Request::Install { .. } | Request::Plan { .. } => self.step_timeout,
         };
         let request = serde_json::to_string(request).expect("a request is plain data");
@@ -253,8 +260,9 @@ impl Hosts {
         name: &str,
         contents: &Bytes,
     ) -> Result<PathBuf, HostError> {
-        let create = "uploads=$(mktemp -d \"${TMPDIR:-/var/tmp}/callboard-XXXXXX\") && \
-                      trap 'rm -rf \"$uploads\"' EXIT && trap 'exit 1' HUP PIPE TERM && echo \"$uploads\"";
+        let create = r#": "${callboard_uploads:=$(mktemp -d "${TMPDIR:-/var/tmp}/callboard-XXXXXX")}"
+            [ -n "$callboard_uploads" ] && trap 'rm -rf "$callboard_uploads"' EXIT &&
+            trap 'exit 1' HUP PIPE TERM && mktemp -d "$callboard_uploads/XXXXXX""#;
         let Output { is_success, text } = self.run(host, create)?;
         if !is_success {
             return Err(HostError::Rejected(CommandError::failure(text)));

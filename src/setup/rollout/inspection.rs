@@ -77,7 +77,7 @@ impl Visit<'_> {
     }
 
     /// Inspects one host. `metrics` has those of the members that have responded, by endpoint.
-    fn inspect(
+    pub fn inspect(
         &mut self,
         member: &MemberAddress,
         dir: &ClusterDir,

@@ -1,7 +1,8 @@
 //! Brings the directory up to date, and then the hosts. Every command that changes hosts uses this.
 //!
 //! [`inspection`] checks all hosts first, with their plans from [`planning`]. [`pass`] then takes
-//! one at a time through the [`procedure`], whose steps [`update`] carries out.
+//! one at a time through the [`procedure`], whose steps [`update`] carries out. A [`recovery`] first
+//! replaces the members' data.
 
 mod decision;
 mod hosts;
@@ -14,6 +15,7 @@ mod planning;
 mod previous;
 mod probe;
 mod procedure;
+mod recovery;
 mod refresh;
 mod side_effects;
 mod ssh;
@@ -23,7 +25,10 @@ mod visit;
 
 use callboard_client::error::CommandError;
 
-pub use self::decision::Policy;
+pub use self::{
+    decision::Policy,
+    recovery::{RestoreRequest, RestoreSource},
+};
 pub(super) use self::{hosts::Hosts, package::Package};
 use self::{
     refresh::{print_warnings, reconcile_users, refresh_members, refresh_users, save},
@@ -60,6 +65,22 @@ impl Rollout {
 
     /// Fails unless every selected member has the directory's files, and is ready.
     pub fn run(
+        &mut self,
+        dir: &mut ClusterDir,
+        console: &mut Console<'_>,
+    ) -> Result<(), CommandError> {
+        if let Some(recovery) = &dir.state.recovery {
+            let state = dir.files.shown("state.toml");
+            return Err(CommandError::failure("a restore of the cluster is unfinished")
+                .with_hint(format!("to finish it, repeat `{}`", recovery.command))
+                .with_hint(format!(
+                    "if you have done that by hand, delete [recovery] from {state}"
+                )));
+        }
+        self.update_hosts(dir, console)
+    }
+
+    fn update_hosts(
         &mut self,
         dir: &mut ClusterDir,
         console: &mut Console<'_>,

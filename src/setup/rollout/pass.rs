@@ -146,7 +146,8 @@ impl Visit<'_> {
                 )
                 .with_hint(
                     "once the host has the right data, run `systemctl start callboard` there",
-                );
+                )
+                .with_hint("if the quorum is lost for good, see `callboard setup restore --help`");
                 self.fail(&host.member, error, true, console);
             } else if let Err(error) = self.await_ready(host, wait) {
                 wait = wait.min(SHORT_WAIT);

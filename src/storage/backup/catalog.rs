@@ -6,7 +6,7 @@ use crate::types::{Revision, UnixNanos};
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The point in a cluster's history to restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum RestorePoint {
     /// The latest state in the backup.
     Latest,

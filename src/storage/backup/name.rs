@@ -30,7 +30,9 @@ pub struct FileName {
 }
 
 /// An entry in the archived log. Unlike a revision or a time, it identifies exactly one state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct LogPosition {
     /// See [`FileName::generation`].
     pub generation: u64,

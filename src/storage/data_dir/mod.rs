@@ -40,7 +40,8 @@ pub const FORMAT: u32 = 2;
 const FORMAT_TEXT: &str = "callboard data directory, format ";
 const FORMAT_FILE: &str = "format";
 const FORMAT_TEMPORARY: &str = "format.tmp";
-const LOCK_FILE: &str = "lock";
+/// The file that is locked while a process uses the directory.
+pub const LOCK_FILE: &str = "lock";
 pub(super) const PEERS_DIR: &str = "peers";
 pub(super) const LOG_MARKER_FILE: &str = "founded";
 pub(super) const REJOIN_FILE: &str = "rejoin";
@@ -244,6 +245,7 @@ impl DataDir {
         let dirs: [(PathBuf, IsKnown); 4] = [
             (self.root.clone(), |name| {
                 ["member", "fixtures", FORMAT_FILE, FORMAT_TEMPORARY, LOCK_FILE].contains(&name)
+                    || AsideKind::Replaced.number_of(name).is_some()
             }),
             (self.root.join("member"), |name| {
                 ["wal", "snap", PEERS_DIR, BACKUP_DIR, FORMAT_FILE, LOG_MARKER_FILE].contains(&name)

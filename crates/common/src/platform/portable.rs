@@ -139,12 +139,12 @@ pub fn mount_table() -> io::Result<Vec<u8>> {
     Ok(Vec::new())
 }
 
-/// The check then has the permissions of this process.
-pub fn as_user(
+/// The work then has the permissions of this process.
+pub fn as_user<T: Send>(
     _account: &super::Account,
-    check: &(dyn Fn() -> io::Result<()> + Sync),
-) -> io::Result<()> {
-    check()
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
+    Ok(work())
 }
 
 /// The files of a run as root then belong to root.

@@ -62,8 +62,9 @@ pub fn mount_table() -> io::Result<Vec<u8>> {
     fs::read("/proc/self/mounts")
 }
 
-/// Runs `check` on a thread that has only the permissions of `account`. The process must be root.
-pub fn as_user(account: &Account, check: &(dyn Fn() -> io::Result<()> + Sync)) -> io::Result<()> {
+/// Runs `work` on a thread that has only the permissions of `account`, like the threads that it
+/// starts. The process must be root.
+pub fn as_user<T: Send>(account: &Account, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     let run = || {
         if account.user != 0 {
             let (user, group) = (Uid::from_raw(account.user), Gid::from_raw(account.group));
@@ -73,9 +74,9 @@ pub fn as_user(account: &Account, check: &(dyn Fn() -> io::Result<()> + Sync)) -
             set_thread_res_gid(group, group, group)?;
             set_thread_res_uid(user, user, user)?;
         }
-        check()
+        Ok(work())
     };
-    thread::scope(|scope| scope.spawn(run).join().expect("a check does not panic"))
+    thread::scope(|scope| scope.spawn(run).join().expect("a panic ends the process"))
 }
 
 /// Returns whether this process can change the owner of a file, and still open it afterward.
