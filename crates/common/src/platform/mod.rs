@@ -87,8 +87,9 @@ mod tests {
         ($($name:ident)*) => { $(const _: () = _ = [linux::$name, portable::$name];)* };
     }
 
+    const _: () = _ = [linux::as_user::<(), fn()>, portable::as_user::<(), fn()>];
     same_signatures! {
-        abstract_socket_address allocate as_user become_subreaper boot can_give_files_away
+        abstract_socket_address allocate become_subreaper boot can_give_files_away
         descriptor_path direct_io_flag drop_cached_pages give_socket_away
         has_huge_pages ignored_signals invocation_of is_descriptor_directory is_in_unit
         limit_unsent_bytes lower_thread_priority memory_limits mount_table namespace_pids

@@ -140,9 +140,9 @@ pub fn mount_table() -> io::Result<Vec<u8>> {
 }
 
 /// The work then has the permissions of this process.
-pub fn as_user<T: Send>(
+pub fn as_user<T: Send, F: FnOnce() -> T + Send>(
     _account: &super::Account,
-    work: impl FnOnce() -> T + Send,
+    work: F,
 ) -> io::Result<T> {
     Ok(work())
 }

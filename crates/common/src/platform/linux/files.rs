@@ -64,7 +64,7 @@ pub fn mount_table() -> io::Result<Vec<u8>> {
 
 /// Runs `work` on a thread that has only the permissions of `account`, like the threads that it
 /// starts. The process must be root.
-pub fn as_user<T: Send>(account: &Account, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+pub fn as_user<T: Send, F: FnOnce() -> T + Send>(account: &Account, work: F) -> io::Result<T> {
     let run = || {
         if account.user != 0 {
             let (user, group) = (Uid::from_raw(account.user), Gid::from_raw(account.group));
