@@ -65,8 +65,8 @@ pub(super) struct RestoreArgs {
     /// Use the backup or the data of a cluster that an earlier restore has replaced
     #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
     cluster: Option<ClusterId>,
-    /// Backup directory or s3://BUCKET/PREFIX, as the hosts reach it [default: backup-to]
     #[arg(long, value_name = "LOCATION")]
+    #[arg(help = "Backup directory or s3://BUCKET/PREFIX on the hosts [default: backup-to]")]
     from: Option<String>,
     /// Key file on this machine, besides backup-key-file. May be repeated
     #[arg(long = "key-file", value_name = "FILE")]

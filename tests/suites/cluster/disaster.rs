@@ -32,7 +32,9 @@ fn one_of_three_members_can_continue_alone_after_a_crash() {
     cluster.agree();
     cluster.member(1).kill();
     let lost = revision_of(&cluster.put(0, "/lost", "a poller has seen this"));
-    [0, 2].into_iter().for_each(|n| cluster.member(n).kill());
+    for n in [0, 2] {
+        cluster.member(n).kill();
+    }
 
     cluster.member(1).spawn_with(FORCE);
     cluster.member(1).wait_ready();

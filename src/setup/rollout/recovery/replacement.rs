@@ -97,7 +97,7 @@ impl<'a> Replacement<'a> {
         // The restore reads what has been checked, wherever that is by then.
         match (&mut source, summary.position) {
             (Source::Backup(_, selection), Some(at)) => {
-                selection.point = RestorePoint::Position(at)
+                selection.point = RestorePoint::Position(at);
             }
             (Source::Member(old), _) => old.may_be_aside = true,
             _ => {}

@@ -35,7 +35,7 @@ fn the_directory_selects_the_backup_also_after_a_restore() {
     let old = cluster_id(&station);
 
     // Nothing waits for a `setup` command.
-    let lock = File::open(station.dir.path().join("prod")).unwrap();
+    let lock = File::options().read(true).open(station.dir.path().join("prod")).unwrap();
     lock.lock().unwrap();
     assert!(station.ok("callboard backup list").contains("encrypted with key"));
     for command in [
