@@ -73,19 +73,22 @@ pub(super) fn is_plain_name(name: &str) -> bool {
     !name.contains('/') && !name.starts_with('.') && !name.contains(".toml")
 }
 
-/// Returns the SHA-256 of a text.
-pub(super) fn checksum(text: &str) -> String {
-    hexadecimal(&Sha256::digest(text))
+/// Returns the SHA-256 of a text, or of other contents of a file.
+pub(super) fn checksum(contents: impl AsRef<[u8]>) -> String {
+    hexadecimal(&Sha256::digest(contents))
 }
 
 /// The contents of a member's directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberFiles {
     pub config: String,
     /// The other files, by name.
     pub others: BTreeMap<String, String>,
     /// The lines of [`VERSIONS`]. A copy of the directory that lacks a host's version is outdated.
     pub versions: Vec<String>,
+    /// The IDs that the cluster has had during an unfinished restore, and that its hosts may still have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_cluster_ids: Vec<String>,
 }
 
 impl MemberFiles {
@@ -123,7 +126,7 @@ impl MemberFiles {
             others.insert(name.to_owned(), text.ok_or_else(missing)?);
         }
         let versions = read(VERSIONS)?.unwrap_or_default().lines().map(str::to_owned).collect();
-        Ok(MemberFiles { config, others, versions })
+        Ok(MemberFiles { config, others, versions, former_cluster_ids: Vec::new() })
     }
 
     /// Returns a checksum of the configuration and of the user's files.

@@ -94,8 +94,9 @@ pub(super) struct LogEnd {
 pub(super) struct Survey {
     /// The last request in the old data's log, with its time. `None` if there is no readable one.
     pub last_request: Option<(LogEnd, Option<UnixNanos>)>,
-    /// The space that is left on the disk of the data directory.
-    pub free_bytes: u64,
+    /// The space that is left for a snapshot once a new log has its first segment. `None` if that
+    /// segment does not fit.
+    pub free_bytes: Option<u64>,
 }
 
 /// The contents of a source.

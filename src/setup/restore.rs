@@ -19,7 +19,7 @@ pub fn restore_cluster(
     mut request: RestoreRequest,
     console: &mut Console<'_>,
 ) -> Result<(), CommandError> {
-    let mut dir = ClusterDir::find(directory, console.environment)?;
+    let mut dir = ClusterDir::find_for_recovery(directory, console.environment)?;
     let lost = request.lost.iter().map(|name| name.trim()).filter(|name| !name.is_empty());
     request.lost = lost.map(|name| find_member(&dir, name)).collect::<Result<_, _>>()?;
     if let RestoreSource::Member(name) = &mut request.source {

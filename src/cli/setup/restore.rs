@@ -15,6 +15,7 @@ use crate::{
     clock::wall_clock,
     setup::{
         self, BackupSelection, Console, LoadedSource, LocalSource, RestoreRequest, RestoreSource,
+        SnapshotFile,
     },
     storage::{
         cutoff::ReplayLimit,
@@ -104,8 +105,7 @@ impl RestoreArgs {
         if let Some(path) = &self.snapshot {
             let invalid = |error| CommandError::input(format!("{}: {error}", path.display()));
             snapshot_input::check(path).map_err(invalid)?;
-            path.metadata().map_err(|error| CommandError::io(path.display(), &error))?;
-            return Ok(RestoreSource::Snapshot(path.clone()));
+            return SnapshotFile::read(path).map(RestoreSource::Snapshot);
         }
         let read_key = |path: &PathBuf| {
             let key = BackupKey::read(path).and_then(|_| text::read(path));

@@ -8,7 +8,11 @@ use callboard_client::{
     settings::Environment,
 };
 
-use super::{ClusterDir, certificates::user_dir, state::KnownMember};
+use super::{
+    ClusterDir,
+    certificates::user_dir,
+    state::{self, KnownMember},
+};
 use crate::setup::files::{quoted, resolved};
 
 /// Selects an existing cluster's directory. The default selects that of the current context.
@@ -48,8 +52,22 @@ impl DirectorySelector {
 }
 
 impl ClusterDir {
-    /// Opens the directory that `selector` or the current context selects.
+    /// Opens the directory that `selector` or the current context selects. Fails while a restore of
+    /// its cluster is unfinished.
     pub fn find(
+        selector: &DirectorySelector,
+        environment: &Environment,
+    ) -> Result<ClusterDir, CommandError> {
+        let dir = ClusterDir::find_for_recovery(selector, environment)?;
+        let Some(recovery) = &dir.state.recovery else { return Ok(dir) };
+        let state = dir.files.shown(state::FILE);
+        Err(CommandError::failure("a restore of the cluster is unfinished")
+            .with_hint(format!("to finish it, repeat `{}`", recovery.command))
+            .with_hint(format!("if you have done that by hand, delete [recovery] from {state}")))
+    }
+
+    /// Like [`Self::find`], but also during a restore.
+    pub fn find_for_recovery(
         selector: &DirectorySelector,
         environment: &Environment,
     ) -> Result<ClusterDir, CommandError> {

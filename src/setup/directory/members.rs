@@ -149,6 +149,12 @@ impl ClusterDir {
         u64::from_str_radix(&self.state.cluster_id, 16).unwrap_or_default()
     }
 
+    /// Returns the ID that the cluster had before an unfinished restore, or else its current one.
+    pub fn recovered_cluster_id(&self) -> u64 {
+        let former = self.state.recovery.as_ref().and_then(|it| it.former_cluster_ids.first());
+        u64::from_str_radix(former.unwrap_or(&self.state.cluster_id), 16).unwrap_or_default()
+    }
+
     /// Returns the described members that have a directory.
     pub fn members_with_files(&self) -> Vec<MemberAddress> {
         let members = self.description.members().into_iter();
@@ -302,9 +308,12 @@ impl ClusterDir {
     /// Returns the files for a member's host.
     pub fn member_files(&self, name: &str) -> Result<MemberFiles, CommandError> {
         self.check(|subdir| subdir == name)?;
-        MemberFiles::collect(&self.files.path.join(name), |file| {
+        let files = MemberFiles::collect(&self.files.path.join(name), |file| {
             self.files.read(&format!("{name}/{file}"))
-        })
+        })?;
+        let recovery = self.state.recovery.as_ref();
+        let former_cluster_ids = recovery.map_or_default(|it| it.former_cluster_ids.clone());
+        Ok(MemberFiles { former_cluster_ids, ..files })
     }
 
     /// Records a new version if the files of the members have changed since the last rollout.

@@ -78,8 +78,12 @@ pub struct Founding {
 pub struct Recovery {
     /// The command with the flags that select the source. They tell a repetition from a new restore.
     pub command: String,
-    /// The position in the backup that has been confirmed. A time such as `10m` would move.
+    /// The SHA-256 of the snapshot, which identifies that source instead of its path.
+    pub snapshot_checksum: Option<String>,
+    /// The position in the backup to which a time has resolved. A time such as `10m` would move.
     pub position: Option<String>,
+    /// The ID of the cluster that is being recovered, and then those of any abandoned attempts.
+    pub former_cluster_ids: Vec<String>,
     /// The members that are to vote in the new cluster.
     pub voters: BTreeSet<String>,
     /// The members that are to be its replicas.
@@ -94,11 +98,9 @@ pub struct Recovery {
 }
 
 /// The data with which a restored cluster begins.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct RecoveryResult {
-    /// The ID of the cluster that has been replaced, in hexadecimal.
-    pub former_cluster_id: String,
     /// The revision of the source.
     pub source_revision: u64,
     /// The revision at which the new cluster begins.

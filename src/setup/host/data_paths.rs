@@ -61,9 +61,18 @@ impl DataPaths {
         DataPaths { root, wal }
     }
 
-    /// Fails if a directory that would move is on another disk, where the new data would not follow.
+    /// Fails if the service could not move the data, or if a part of it is on another disk, where the
+    /// new data would not follow.
     pub(super) fn check_movable(&self) -> Result<(), CommandError> {
         let Ok(root) = self.root.metadata() else { return Ok(()) };
+        if self.member().metadata().is_ok_and(|member| member.uid() != root.uid()) {
+            let member = self.member();
+            return Err(CommandError::failure(format!(
+                "cannot move {} aside, because it has another owner than its parent",
+                member.display()
+            ))
+            .with_hint("give both to the service's user with `chown -R`"));
+        }
         let is_elsewhere = |dir: &PathBuf| {
             dir.symlink_metadata().is_ok_and(|it| it.is_symlink() || it.dev() != root.dev())
         };
@@ -159,11 +168,18 @@ impl DataPaths {
         Some((end, entry.and_then(|entry| Some(Proposal::decode(entry.proposal()).ok()?.time))))
     }
 
-    /// Returns the space that is left for the data directory, which need not exist.
-    pub(super) fn free_bytes(&self) -> io::Result<u64> {
-        let existing = self.root.ancestors().find(|dir| dir.exists()).unwrap_or(&self.root);
-        let disk = rustix::fs::statvfs(existing)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    /// Returns the space that is left for a snapshot once a new log has its first segment, if that
+    /// fits. The directories need not exist.
+    pub(super) fn free_bytes(&self) -> io::Result<Option<u64>> {
+        let inspect = |path: &Path| -> io::Result<_> {
+            let existing = path.ancestors().find(|dir| dir.exists()).unwrap_or(path);
+            let disk = rustix::fs::statvfs(existing)?;
+            Ok((existing.metadata()?.dev(), disk.f_bavail.saturating_mul(disk.f_frsize)))
+        };
+        let ((data_disk, for_data), (log_disk, for_log)) =
+            (inspect(&self.root)?, inspect(&self.wal)?);
+        let after_log = for_log.checked_sub(WalOptions::default().segment_bytes);
+        Ok(after_log.map(|left| if data_disk == log_disk { left } else { for_data }))
     }
 }
 

@@ -102,8 +102,10 @@ impl<'a> Installation<'a> {
 
         let data = checks::stored_data(&config);
         // After a restore, the data has a new cluster ID, which the directory may or may not know.
-        let is_same_cluster = read_installed(CLUSTER_ID)?
-            .is_some_and(|id| id.trim() == files.cluster_id())
+        let is_own = |id: &str| {
+            id == files.cluster_id() || files.former_cluster_ids.iter().any(|it| it == id)
+        };
+        let is_same_cluster = read_installed(CLUSTER_ID)?.is_some_and(|id| is_own(id.trim()))
             || matches!(data, StoredData::Of(ids) if format!("{:x}", ids.cluster) == files.cluster_id());
         let changed_files = record.changed_files(files, is_same_cluster, overwrite)?;
         let name_in = |text: &str| Some(config::load_text(path, text).ok()?.config.name);

@@ -295,7 +295,7 @@ mod tests {
                 [true, false],
             ),
         ] {
-            let files = MemberFiles { config: String::new(), others: new, versions: Vec::new() };
+            let files = MemberFiles { others: new, ..MemberFiles::default() };
             let judge = |name| is_superseded(name, |it| installed.get(it).cloned(), &files);
             assert_eq!(["client-ca.crt", "server.crt"].map(judge), expected, "{case}");
             assert_eq!(judge("server.key"), expected[1], "{case}");

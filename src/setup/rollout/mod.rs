@@ -27,7 +27,7 @@ use callboard_client::error::CommandError;
 
 pub use self::{
     decision::Policy,
-    recovery::{RestoreRequest, RestoreSource},
+    recovery::{RestoreRequest, RestoreSource, SnapshotFile},
 };
 pub(super) use self::{hosts::Hosts, package::Package};
 use self::{
@@ -65,22 +65,6 @@ impl Rollout {
 
     /// Fails unless every selected member has the directory's files, and is ready.
     pub fn run(
-        &mut self,
-        dir: &mut ClusterDir,
-        console: &mut Console<'_>,
-    ) -> Result<(), CommandError> {
-        if let Some(recovery) = &dir.state.recovery {
-            let state = dir.files.shown("state.toml");
-            return Err(CommandError::failure("a restore of the cluster is unfinished")
-                .with_hint(format!("to finish it, repeat `{}`", recovery.command))
-                .with_hint(format!(
-                    "if you have done that by hand, delete [recovery] from {state}"
-                )));
-        }
-        self.update_hosts(dir, console)
-    }
-
-    fn update_hosts(
         &mut self,
         dir: &mut ClusterDir,
         console: &mut Console<'_>,

@@ -92,7 +92,7 @@ mod tests {
             local_options: ["ui".to_owned()].into(),
             ..Plan::default()
         };
-        let new = MemberFiles { config: new.0.to_owned(), others, versions: Vec::new() };
+        let new = MemberFiles { config: new.0.to_owned(), others, ..MemberFiles::default() };
         files_for_going_back(&new, &plan).unwrap()
     }
 

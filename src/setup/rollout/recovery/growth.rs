@@ -19,7 +19,7 @@ use crate::{
         connection::Connection,
         names::MemberAddress,
         protocol::{Action, DataIds, StoredData},
-        rollout::visit::{Host, label},
+        rollout::visit::{Host, SHORT_WAIT, label},
         running_cluster::{RunningCluster, has_started, is_replica},
     },
     storage::mvcc::auth::ROOT,
@@ -59,21 +59,28 @@ impl<'s, 'a, 'v, 'c> Growth<'s, 'a, 'v, 'c> {
                 started.push(host);
             }
         }
+        // A member that was added and has not started has no vote yet, so fewer may still be a quorum.
+        let voters = steps.dir.state.members.values().filter(|member| !member.is_replica).count();
+        let wait = if 2 * started.len() > voters { steps.visit.policy.wait } else { SHORT_WAIT };
         let mut error = CommandError::failure("no host has the data of the restored cluster");
         for host in started {
-            match steps.await_ready(host) {
+            match steps.await_ready(host, wait) {
                 Ok(_) => {
                     let cluster = RunningCluster { id, members: Vec::new(), endpoints: Vec::new() };
                     let mut growth = Growth { steps, participants, cluster };
                     growth.connect(&host.member)?;
                     return Ok(growth);
                 }
-                Err(cause) => error = cause,
+                Err(cause) => {
+                    error = cause.with_hint(format!(
+                        "if the restored cluster has lost its quorum for good, run `callboard setup \
+                         restore --from-member {} --cluster {id:x}` instead, with the same --lost",
+                        host.member.name
+                    ));
+                }
             }
         }
-        Err(error.with_hint(
-            "if the restored cluster has lost its quorum for good, recover it with --from-member",
-        ))
+        Err(error)
     }
 
     /// Gives the cluster exactly the participants, each in its role.
@@ -117,7 +124,7 @@ impl<'s, 'a, 'v, 'c> Growth<'s, 'a, 'v, 'c> {
             self.add(member, wants_replica)?;
         }
         self.steps.install(host, Action::Start)?;
-        self.steps.await_ready(host)?;
+        self.steps.await_ready(host, self.steps.visit.policy.wait)?;
         if wants_replica { Ok(()) } else { self.await_vote(member) }
     }
 

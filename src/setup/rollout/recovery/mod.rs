@@ -14,7 +14,7 @@ mod steps;
 
 use callboard_client::error::CommandError;
 
-pub use self::request::{RestoreRequest, RestoreSource};
+pub use self::request::{RestoreRequest, RestoreSource, SnapshotFile};
 use self::{
     growth::{Growth, has_data_of},
     participants::Participants,
@@ -24,7 +24,7 @@ use self::{
 use super::{Rollout, refresh::refresh_users, visit::Visit};
 use crate::setup::{
     console::{Console, listed},
-    directory::{ClusterDir, RecoveryResult},
+    directory::{ClusterDir, Recovery, RecoveryResult},
     running_cluster::RunningCluster,
 };
 
@@ -45,21 +45,29 @@ impl Rollout {
             error.with_hint("the restore is unfinished; remove the cause, and repeat the command")
         };
         refresh_users(&self.policy, dir, console).map_err(untouched)?;
-        let repeated = record.as_ref().filter(|record| record.command == request.command);
-        let earlier_result = repeated.and_then(|record| record.result.clone());
+        let (id, former) = (dir.cluster_id(), dir.recovered_cluster_id());
+        let earlier_result = record.as_ref().and_then(|record| record.result);
+        let is_repetition = record.as_ref().is_some_and(|record| request.is_repetition_of(record));
         let observation = match earlier_result {
-            Some(_) => None,
-            None => Some(RunningCluster::observe(dir, console.environment).map_err(untouched)?),
+            Some(_) if is_repetition => None,
+            _ => Some(RunningCluster::observe(dir, console.environment).map_err(untouched)?),
         };
 
         let hosts = self.hosts.as_mut().expect("the command has no --no-ssh");
         let visit = &mut Visit::new(hosts, &self.policy, self.package.as_ref());
         let participants = Participants::find(visit, dir, request, console);
         let participants = &participants.map_err(untouched)?;
-        let id = dir.cluster_id();
         let has_new_data = participants.hosts.iter().any(|host| has_data_of(host.plan.data, id));
         let steps = &mut Steps { visit, dir, console };
-        let result = if let Some(result) = earlier_result.filter(|_| has_new_data) {
+        let earlier_result = earlier_result.filter(|_| has_new_data);
+        let is_ambiguous = request.cluster.is_none() && request.snapshot_checksum().is_none();
+        if earlier_result.is_some() && !is_repetition && is_ambiguous {
+            let message =
+                format!("an unfinished restore has replaced the cluster {former:x} with {id:x}");
+            let hint = "select the one whose data to restore with --cluster";
+            return Err(untouched(CommandError::failure(message).with_hint(hint)));
+        }
+        let result = if let Some(result) = earlier_result.filter(|_| is_repetition) {
             steps.console.print("The data has been restored. Continuing with the members.");
             result
         } else {
@@ -74,14 +82,10 @@ impl Rollout {
         if !participants.awaited.is_empty() {
             self.policy.only = participants.members().into_iter().map(|it| it.name).collect();
         }
-        self.update_hosts(dir, console).map_err(unfinished)?;
-        let rekeyed = dir.state.recovery.take().unwrap_or_default().rekeyed;
+        self.run(dir, console).map_err(unfinished)?;
+        let record = dir.state.recovery.take().unwrap_or_default();
         dir.save(console)?;
-        let flag = dir.selecting_flag(console.environment);
-        console.print_all(rekeyed.iter().map(|name| {
-            format!("To revoke the keys on the former host of {name}, run: callboard setup revoke {name}{flag}")
-        }));
-        print_result(dir, participants, &result, console);
+        print_result(dir, participants, &record, result, console);
         Ok(())
     }
 }
@@ -89,10 +93,10 @@ impl Rollout {
 fn print_result(
     dir: &ClusterDir,
     participants: &Participants,
-    result: &RecoveryResult,
+    record: &Recovery,
+    result: RecoveryResult,
     console: &mut Console<'_>,
 ) {
-    let RecoveryResult { former_cluster_id, source_revision, first_revision } = result;
     let flag = dir.selecting_flag(console.environment);
     if !participants.awaited.is_empty() {
         console.print(format!(
@@ -101,10 +105,17 @@ fn print_result(
             listed(participants.awaited.iter().map(|member| &member.name))
         ));
     }
+    for name in &record.rekeyed {
+        let command = format!("callboard setup revoke {name}{flag}");
+        console.print(format!("To revoke the keys on the former host of {name}, run: {command}"));
+    }
     console.print(format!(
-        "Restored revision {source_revision} as revision {first_revision} of the cluster {}, which \
-         replaces {former_cluster_id}. Its members are ready: {}.",
+        "Restored revision {} as revision {} of the cluster {}, which replaces {}. Its members are \
+         ready: {}.",
+        result.source_revision,
+        result.first_revision,
         dir.state.cluster_id,
+        listed(&record.former_cluster_ids),
         listed(participants.members().into_iter().map(|member| member.name))
     ));
 }

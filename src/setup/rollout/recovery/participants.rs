@@ -8,16 +8,19 @@ use super::{
     decision::{Candidate, Outcome, Placement, Role, decide},
     request::{RestoreRequest, RestoreSource},
 };
-use crate::setup::{
-    connection::fetch_from_each,
-    console::{Console, explained},
-    directory::{ClusterDir, Phase, Renewal},
-    names::MemberAddress,
-    protocol::{Action, outdated_copy},
-    rollout::{
-        decision::{Standing, choose_action},
-        visit::{Host, Visit, label},
+use crate::{
+    setup::{
+        connection::fetch_from_each,
+        console::{Console, explained},
+        directory::{ClusterDir, Phase, Renewal},
+        names::MemberAddress,
+        protocol::{Action, outdated_copy, reported_release},
+        rollout::{
+            decision::{Standing, choose_action},
+            visit::{Host, Visit, label},
+        },
     },
+    storage::mvcc::auth::ROOT,
 };
 
 /// The members that a recovery knows, by what becomes of them.
@@ -136,6 +139,10 @@ fn inspect_all(
     members: &[MemberAddress],
     console: &mut Console<'_>,
 ) -> Result<Vec<Host>, CommandError> {
+    // A new directory replaces a lost one, whose password for root must not come back.
+    if dir.state.phase == Phase::New {
+        dir.state.revoked_passwords.entry(ROOT.to_owned()).or_default();
+    }
     // No member may found a cluster once its data has been moved aside.
     dir.state.phase = Phase::Established;
     dir.state.founding = None;
@@ -161,10 +168,25 @@ fn inspect_all(
     fail_with_all(errors).map(|()| hosts)
 }
 
-fn check_start(visit: &Visit<'_>, dir: &mut ClusterDir, host: &Host) -> Result<(), CommandError> {
-    let Host { member, plan, objection, .. } = host;
+fn check_start(
+    visit: &mut Visit<'_>,
+    dir: &mut ClusterDir,
+    host: &Host,
+) -> Result<(), CommandError> {
+    let Host { member, destination, plan, upload, objection, .. } = host;
     if let Some(objection) = objection {
         return Err(CommandError::failure(objection));
+    }
+    // The agent of release 0.10.0 lacks the steps of a recovery.
+    if let Some(upload) = upload {
+        visit.hosts.select_agent(destination, Some(&upload.binary))?;
+    } else if reported_release(&visit.hosts.run(destination, "callboard version")?.text)
+        == Some("0.10.0")
+    {
+        return Err(CommandError::failure(
+            "the host has Callboard 0.10.0, which lacks this command",
+        )
+        .with_hint("pass --package with this machine's release, which the restore then installs"));
     }
     if let Some(version) = &plan.unknown_version {
         dir.adopt_version(version);

@@ -24,23 +24,18 @@ enum Verdict<'a> {
     Lock,
 }
 
-/// Decides on the `stored` password. In a source that `is_outdated`, one that the directory has never
-/// known may be the one that the revocation has ended.
+/// Decides on the `stored` password. One that the directory has never known may be the one that the
+/// revocation has ended, because any source can be from before that.
 fn judge<'a>(
     stored: &PasswordHash,
     revoked: &BTreeSet<String>,
     current: Option<&'a str>,
-    is_outdated: bool,
 ) -> Verdict<'a> {
     let is_stored = |password: &str| bcrypt::verify(password, &stored.0).unwrap_or(false);
-    if current.is_some_and(is_stored) {
-        return Verdict::Keep;
-    }
-    let is_revoked = revoked.iter().any(|password| is_stored(password));
     match current {
-        _ if !is_revoked && !is_outdated => Verdict::Keep,
+        Some(password) if is_stored(password) => Verdict::Keep,
         Some(password) => Verdict::Replace(password),
-        None if is_revoked => Verdict::DeleteUser,
+        None if revoked.iter().any(|password| is_stored(password)) => Verdict::DeleteUser,
         None => Verdict::Lock,
     }
 }
@@ -49,7 +44,6 @@ fn judge<'a>(
 pub(super) fn find_withdrawals(
     dir: &ClusterDir,
     source: &mut SourceSummary,
-    is_outdated: bool,
 ) -> Result<Vec<Withdrawal>, CommandError> {
     let hash = |password: &str| {
         bcrypt::hash(password, Config::default().bcrypt_cost)
@@ -60,18 +54,19 @@ pub(super) fn find_withdrawals(
     for (user, revoked) in &dir.state.revoked_passwords {
         let Some(stored) = source.password_hashes.get(user) else { continue };
         let current = dir.password(user)?;
-        let (replacement, consequence) =
-            match judge(stored, revoked, current.as_deref(), is_outdated) {
-                Verdict::Keep => continue,
-                Verdict::DeleteUser => (None, "is left out".to_owned()),
-                Verdict::Replace(password) => {
-                    (Some(hash(password)?), "gets its new password".to_owned())
-                }
-                Verdict::Lock => {
-                    (Some(hash(&random_word())?), format!("needs `callboard user passwd {user}`"))
-                }
-            };
-        source.notices.push(format!("the user {user} has been revoked, and {consequence}"));
+        let (replacement, consequence) = match judge(stored, revoked, current.as_deref()) {
+            Verdict::Keep => continue,
+            Verdict::DeleteUser => (None, "is left out".to_owned()),
+            Verdict::Replace(password) => {
+                (Some(hash(password)?), "gets the password in the directory".to_owned())
+            }
+            Verdict::Lock => {
+                (Some(hash(&random_word())?), format!("needs `callboard user passwd {user}`"))
+            }
+        };
+        source
+            .notices
+            .push(format!("credentials of {user} have been revoked, so the user {consequence}"));
         withdrawals.push(Withdrawal { user: user.clone(), stored: stored.clone(), replacement });
     }
     Ok(withdrawals)
@@ -85,21 +80,15 @@ mod tests {
     fn no_password_from_before_a_revocation_comes_back() {
         use Verdict::*;
         let revoked = BTreeSet::from(["revoked".to_owned()]);
-        for (stored, current, is_outdated, expected) in [
-            ("revoked", None, false, DeleteUser),
-            ("revoked", Some("current"), false, Replace("current")),
-            ("current", Some("current"), true, Keep),
-            ("other", None, false, Keep),
-            ("other", None, true, Lock),
-            ("other", Some("current"), false, Keep),
-            ("other", Some("current"), true, Replace("current")),
+        for (stored, current, expected) in [
+            ("revoked", None, DeleteUser),
+            ("revoked", Some("current"), Replace("current")),
+            ("current", Some("current"), Keep),
+            ("other", None, Lock),
+            ("other", Some("current"), Replace("current")),
         ] {
             let hash = PasswordHash(bcrypt::hash(stored, 4).unwrap());
-            assert_eq!(
-                judge(&hash, &revoked, current, is_outdated),
-                expected,
-                "{stored} {current:?}"
-            );
+            assert_eq!(judge(&hash, &revoked, current), expected, "{stored} {current:?}");
         }
     }
 }

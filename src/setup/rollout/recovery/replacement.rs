@@ -3,7 +3,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     io::{self, IsTerminal as _},
     path::Path,
 };
@@ -16,14 +15,14 @@ use super::{
     participants::{Participants, on_host},
     passwords::find_withdrawals,
     report::Findings,
-    request::{RestoreRequest, RestoreSource},
+    request::{RestoreRequest, RestoreSource, SnapshotFile},
     steps::Steps,
 };
 use crate::{
     setup::{
         connection::Connection,
         directory::{ClusterDir, Recovery, RecoveryResult, Renewal},
-        files::{failed, quoted},
+        files::quoted,
         protocol::{Action, StoredData},
         recovery_protocol::{
             OldData, RecoveryStep, RestoredData, Source, SourceSummary, Withdrawal,
@@ -58,7 +57,7 @@ impl<'a> Replacement<'a> {
         running: Option<&RunningCluster>,
     ) -> Result<Replacement<'a>, CommandError> {
         let (hosts, record) = (&participants.hosts, steps.dir.state.recovery.clone());
-        let own = ClusterId(steps.dir.cluster_id());
+        let own = ClusterId(steps.dir.recovered_cluster_id());
         let old = OldData {
             cluster: request.cluster.unwrap_or(own),
             may_be_aside: record.is_some() || request.cluster.is_some(),
@@ -74,41 +73,48 @@ impl<'a> Replacement<'a> {
         let first =
             first.ok_or_else(|| CommandError::failure("the source is lost or unreachable"))?;
 
+        let mut notice = None;
+        let mut source = match &request.source {
+            RestoreSource::Backup(selection) => {
+                let mut selection = selection.clone();
+                let record = record.filter(|record| request.is_repetition_of(record));
+                if let Some(position) = record.and_then(|it| LogPosition::parse(&it.position?)) {
+                    selection.point = RestorePoint::Position(position);
+                    notice = Some(
+                        "that is the point which the unfinished restore has chosen".to_owned(),
+                    );
+                }
+                selection.is_cluster_certain =
+                    request.cluster.is_some() || running.is_some_and(|it| it.id == own.0);
+                Source::Backup(old.cluster, selection)
+            }
+            RestoreSource::Snapshot(file) => upload(steps, first, file)?,
+            RestoreSource::Member(_) => Source::Member(old),
+        };
         // The other members are surveyed first, so that a source which keeps up is not behind them.
         let mut surveys = Vec::new();
         for host in hosts {
             let survey = steps.send(host, RecoveryStep::Survey(old));
             surveys.push((host.member.name.as_str(), survey?));
         }
-        let mut source = match &request.source {
-            RestoreSource::Backup(selection) => {
-                let mut selection = selection.clone();
-                let record =
-                    record.filter(|it| it.command == request.command && it.result.is_none());
-                let confirmed = record.and_then(|it| LogPosition::parse(&it.position?));
-                selection.point = confirmed.map_or(selection.point, RestorePoint::Position);
-                selection.is_cluster_certain = old.may_be_aside || running.is_some();
-                Source::Backup(old.cluster, selection)
-            }
-            RestoreSource::Snapshot(path) => upload(steps, first, path)?,
-            RestoreSource::Member(_) => Source::Member(old),
-        };
         let mut summary: SourceSummary = steps.send(first, RecoveryStep::Check(source.clone()))?;
+        summary.notices.extend(notice);
         // The restore reads what has been checked, wherever that is by then.
         match (&mut source, summary.position) {
             (Source::Backup(_, selection), Some(at)) => {
                 selection.point = RestorePoint::Position(at);
+                selection.is_cluster_certain = true;
             }
             (Source::Member(old), _) => old.may_be_aside = true,
             _ => {}
         }
-        let is_outdated = !matches!(source, Source::Member(_));
-        let withdrawals = find_withdrawals(steps.dir, &mut summary, is_outdated)?;
+        let withdrawals = find_withdrawals(steps.dir, &mut summary)?;
 
         let findings = Findings {
             request,
             participants,
             cluster: old.cluster,
+            replaced: own,
             running_revision: running.and_then(|cluster| revision_of(steps.dir, cluster)),
             surveys,
             source: summary,
@@ -120,12 +126,12 @@ impl<'a> Replacement<'a> {
             confirm()?;
         }
         // An upload lasts only as long as its connection, which may have ended during the prompt.
-        if let (Source::Snapshot(uploaded), RestoreSource::Snapshot(path)) =
+        if let (Source::Snapshot(uploaded), RestoreSource::Snapshot(file)) =
             (&source, &request.source)
         {
             let test = format!("test -f {}", quoted(Path::new(uploaded)));
             if !steps.visit.hosts.run(&first.destination, &test).is_ok_and(|it| it.is_success) {
-                source = upload(steps, first, path)?;
+                source = upload(steps, first, file)?;
             }
         }
         Ok(Replacement { request, participants, first, source, withdrawals })
@@ -134,16 +140,22 @@ impl<'a> Replacement<'a> {
     /// Records the recovery, so that a repetition continues it, and other commands wait for it.
     pub fn record(&self, steps: &mut Steps<'_, '_, '_>) -> Result<(), CommandError> {
         let Participants { hosts, replicas, moved, .. } = self.participants;
-        let position = match &self.source {
-            Source::Backup(_, selection) => match selection.point {
-                RestorePoint::Position(position) => Some(position.to_string()),
-                _ => None,
-            },
-            Source::Snapshot(_) | Source::Member(_) => None,
+        let position = match (&self.request.source, &self.source) {
+            (RestoreSource::Backup(asked), Source::Backup(_, found)) => {
+                match (asked.point, found.point) {
+                    (RestorePoint::Time(_), RestorePoint::Position(at)) => Some(at.to_string()),
+                    _ => None,
+                }
+            }
+            _ => None,
         };
-        // A new host gets new keys, so that those on the former host can be revoked.
         let dir = &mut *steps.dir;
-        let mut rekeyed = dir.state.recovery.take().unwrap_or_default().rekeyed;
+        let Recovery { mut rekeyed, mut former_cluster_ids, .. } =
+            dir.state.recovery.take().unwrap_or_default();
+        if !former_cluster_ids.contains(&dir.state.cluster_id) {
+            former_cluster_ids.push(dir.state.cluster_id.clone());
+        }
+        // A new host gets new keys, so that those on the former host can be revoked.
         for Host { member, plan, .. } in hosts {
             let is_new = !plan.is_installed && dir.state.members.contains_key(&member.name);
             if is_new && rekeyed.insert(member.name.clone()) {
@@ -153,7 +165,9 @@ impl<'a> Replacement<'a> {
         }
         dir.state.recovery = Some(Recovery {
             command: self.request.command.clone(),
+            snapshot_checksum: self.request.snapshot_checksum().map(str::to_owned),
             position,
+            former_cluster_ids,
             voters: self.participants.voters(),
             replicas: replicas.clone(),
             moved: moved.clone(),
@@ -179,14 +193,13 @@ impl<'a> Replacement<'a> {
         steps.console.print_all(restored.notices.iter().map(|notice| format!("  {notice}")));
 
         let dir = &mut *steps.dir;
-        let new_id = format!("{:x}", restored.cluster);
+        dir.state.cluster_id = format!("{:x}", restored.cluster);
         let result = RecoveryResult {
-            former_cluster_id: std::mem::replace(&mut dir.state.cluster_id, new_id),
             source_revision: restored.source_revision.0,
             first_revision: restored.revision.0,
         };
         if let Some(record) = &mut dir.state.recovery {
-            record.result = Some(result.clone());
+            record.result = Some(result);
         }
         dir.state.attempts.clear();
         dir.state.awaiting_revocations.retain(|name| *name == first.member.name);
@@ -218,10 +231,13 @@ fn check_cluster_id(dir: &ClusterDir, hosts: &[Host]) -> Result<(), CommandError
 }
 
 /// Copies a snapshot to a host, under its own name, which tells a `.snap` file from a database.
-fn upload(steps: &mut Steps<'_, '_, '_>, host: &Host, path: &Path) -> Result<Source, CommandError> {
-    let contents = fs::read(path).map_err(failed(path))?.into();
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let dir = steps.visit.hosts.upload(&host.destination, &name, &contents);
+fn upload(
+    steps: &mut Steps<'_, '_, '_>,
+    host: &Host,
+    file: &SnapshotFile,
+) -> Result<Source, CommandError> {
+    let name = file.path.file_name().unwrap_or_default().to_string_lossy();
+    let dir = steps.visit.hosts.upload(&host.destination, &name, &file.contents);
     Ok(Source::Snapshot(dir.map_err(on_host(&host.member))?.join(&*name).display().to_string()))
 }
 

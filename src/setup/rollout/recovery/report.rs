@@ -21,6 +21,8 @@ pub(super) struct Findings<'a> {
     pub participants: &'a Participants,
     /// The cluster whose data the hosts were asked for.
     pub cluster: ClusterId,
+    /// The cluster that the recovery replaces.
+    pub replaced: ClusterId,
     /// The revision of the old cluster, if that has a quorum.
     pub running_revision: Option<i64>,
     /// The survey of each host, by member.
@@ -46,7 +48,8 @@ impl Findings<'_> {
         later
     }
 
-    /// Fails if the source would lose changes that the user means to keep, or would open the cluster.
+    /// Fails if the source would lose changes that the user means to keep, would open the cluster, or
+    /// does not fit on a disk.
     pub fn check(&self) -> Result<(), CommandError> {
         if let RestoreSource::Member(name) = &self.request.source
             && let Some((later, _)) = self.later_members().first()
@@ -63,6 +66,18 @@ impl Findings<'_> {
             return Err(CommandError::failure(message)
                 .with_hint("to restore it nevertheless, follow restore.md#restoring-by-hand"));
         }
+        let needed = self.source.live_bytes;
+        let full = self.surveys.iter().filter(|(_, survey)| survey.free_bytes < Some(needed));
+        let full = listed(full.map(|(name, _)| name));
+        if !full.is_empty() {
+            let message = format!(
+                "there is too little disk space on {full} for a new log and {} of data",
+                format_size(needed)
+            );
+            return Err(CommandError::failure(message).with_hint(
+                "the old data stays on the disk, so free other space, or enlarge the disk",
+            ));
+        }
         Ok(())
     }
 
@@ -75,6 +90,10 @@ impl Findings<'_> {
         let Participants { hosts, awaited, left_out, replicas, .. } = self.participants;
         let names = listed(hosts.iter().map(|host| &host.member.name));
         lines.push(format!("These members will stop, and their data will be moved aside: {names}"));
+        lines.push(format!(
+            "  afterward, --cluster {:x} selects that data, and its backup",
+            self.replaced
+        ));
         let voters = self.participants.voters();
         lines.push(format!("The new cluster will have the voters: {}", listed(voters)));
         for (text, names) in [
@@ -94,13 +113,6 @@ impl Findings<'_> {
                     .to_owned(),
             );
         }
-        let needed = self.source.live_bytes;
-        for (name, survey) in self.surveys.iter().filter(|(_, it)| it.free_bytes < needed) {
-            let (free, needed) = (format_size(survey.free_bytes), format_size(needed));
-            lines.push(format!(
-                "Warning: {name} has only {free} of free space for {needed} of data."
-            ));
-        }
         lines
     }
 
@@ -108,7 +120,7 @@ impl Findings<'_> {
         let SourceSummary { cluster, revision, keys, notices, .. } = &self.source;
         let name = match &self.request.source {
             RestoreSource::Backup(_) => "The backup".to_owned(),
-            RestoreSource::Snapshot(path) => format!("The snapshot {}", path.display()),
+            RestoreSource::Snapshot(file) => format!("The snapshot {}", file.path.display()),
             RestoreSource::Member(name) => format!("The member {name}"),
         };
         let time = self.source.time.map_or_default(|it| format!(" of {}", time(it)));

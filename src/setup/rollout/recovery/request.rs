@@ -1,8 +1,20 @@
 //! What the user asks of `setup restore`.
 
-use std::path::PathBuf;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-use crate::{setup::recovery_protocol::BackupSelection, types::ClusterId};
+use bytes::Bytes;
+use callboard_client::error::CommandError;
+
+use crate::{
+    setup::{
+        directory::Recovery, files::failed, member_files::checksum,
+        recovery_protocol::BackupSelection,
+    },
+    types::ClusterId,
+};
 
 /// The arguments of a recovery.
 pub struct RestoreRequest {
@@ -22,8 +34,39 @@ pub struct RestoreRequest {
 /// Where the data comes from.
 pub enum RestoreSource {
     Backup(BackupSelection),
-    /// A file on this machine.
-    Snapshot(PathBuf),
+    Snapshot(SnapshotFile),
     /// The name of a voter or a replica.
     Member(String),
+}
+
+/// A snapshot on this machine.
+pub struct SnapshotFile {
+    pub(super) path: PathBuf,
+    pub(super) contents: Bytes,
+    checksum: String,
+}
+
+impl SnapshotFile {
+    pub fn read(path: &Path) -> Result<SnapshotFile, CommandError> {
+        let contents = Bytes::from(fs::read(path).map_err(failed(path))?);
+        Ok(SnapshotFile { path: path.to_owned(), checksum: checksum(&contents), contents })
+    }
+}
+
+impl RestoreRequest {
+    /// Returns the SHA-256 of the source, if that is a snapshot.
+    pub(super) fn snapshot_checksum(&self) -> Option<&str> {
+        match &self.source {
+            RestoreSource::Snapshot(file) => Some(&file.checksum),
+            RestoreSource::Backup(_) | RestoreSource::Member(_) => None,
+        }
+    }
+
+    /// Returns whether this asks for the same source as an unfinished recovery.
+    pub(super) fn is_repetition_of(&self, record: &Recovery) -> bool {
+        match self.snapshot_checksum() {
+            None => record.command == self.command,
+            own => record.snapshot_checksum.as_deref() == own,
+        }
+    }
 }

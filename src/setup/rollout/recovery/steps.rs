@@ -1,5 +1,7 @@
 //! The steps of a recovery on a single host.
 
+use std::time::Duration;
+
 use callboard_client::error::CommandError;
 use serde::de::DeserializeOwned;
 
@@ -79,8 +81,8 @@ impl Steps<'_, '_, '_> {
     }
 
     /// Waits until a host's member is ready, and returns the IDs of its data.
-    pub fn await_ready(&mut self, host: &Host) -> Result<DataIds, CommandError> {
-        let request = Request::AwaitReady { seconds: self.visit.policy.wait.as_secs() };
+    pub fn await_ready(&mut self, host: &Host, wait: Duration) -> Result<DataIds, CommandError> {
+        let request = Request::AwaitReady { seconds: wait.as_secs() };
         self.visit.hosts.send(&host.destination, &request).map_err(on_host(&host.member))
     }
 }
