@@ -133,7 +133,7 @@ impl MemberFiles {
     pub fn options_checksum(&self) -> String {
         let files = self.others.iter().filter(|(name, _)| !is_generated(name));
         checksum(
-            &files.map(|(_, text)| text.as_str()).chain([self.config.as_str()]).collect::<String>(),
+            files.map(|(_, text)| text.as_str()).chain([self.config.as_str()]).collect::<String>(),
         )
     }
 

@@ -242,7 +242,7 @@ fn the_peer_port_responds_as_recorded() {
 #[test]
 fn data_directories_are_recovered_to_the_same_state() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    for name in ["data-dir", "data-dir-stopped"] {
+    for (name, term, index) in [("data-dir", 2, 103), ("data-dir-stopped", 3, 105)] {
         let temporary = tempfile::tempdir().unwrap();
         released::unpack(&format!("{name}.tar.gz"), temporary.path());
         let data_dir = temporary.path().join("data");
@@ -252,7 +252,7 @@ fn data_directories_are_recovered_to_the_same_state() {
         let lines = std::str::from_utf8(&found).unwrap().split_inclusive('\n');
         let (added, recorded): (String, String) = lines.partition(|it| it.contains("last entry"));
         released::assert_same_text(&format!("{name}-check.txt"), &recorded);
-        assert!(added.starts_with("log       last entry: term 2, index "), "{added}");
+        assert_eq!(added, format!("log       last entry: term {term}, index {index}\n"));
 
         let new = SimDisk::new();
         DataDir::open(&new, Path::new("/data"), None).unwrap();
