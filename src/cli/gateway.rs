@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::parser;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
-use super::{StdStreams, startup::with_logging, usage_error};
+use super::{StdStreams, endpoints::parse_endpoints, startup::with_logging, usage_error};
 use crate::config::settings::{Setting, by_name};
 use crate::config::{
     Config, ConfigError, ExitStatus, LoadedConfig, ValueSource, parse_bool, parse_duration,
@@ -33,7 +33,7 @@ pub(super) struct GatewayArgs {
     /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:23790")]
     listen_addr: String,
-    /// How long to skip a failed endpoint
+    /// How long to prefer the others to an endpoint that has refused a connection
     #[arg(long, value_name = "DURATION", default_value = "1m0s")]
     retry_delay: String,
     /// Discover endpoints from this domain's SRV records
@@ -99,11 +99,8 @@ fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Parsed>, Str
     let retry_delay = parse_flag("retry-delay", &args.retry_delay, expected, |text| {
         parse_duration(text).filter(|delay| *delay > Duration::ZERO)
     })?;
-    let endpoints = parse_flag("endpoints", &args.endpoints, "host:port,host:port", |text| {
-        let parts = text.split(',').filter(|part| !part.trim().is_empty());
-        parts.map(endpoint).collect::<Option<Vec<_>>>().filter(|endpoints| !endpoints.is_empty())
-    })?;
-    let listen_addr = parse_flag("listen-addr", &args.listen_addr, "host:port", endpoint)?;
+    let endpoints = parse_endpoints(&args.endpoints).map_err(|error| error.to_string())?;
+    let listen_addr = parse_flag("listen-addr", &args.listen_addr, "host:port", listen_address)?;
     let is_insecure =
         parse_flag("insecure-discovery", &args.insecure_discovery, "true or false", parse_bool)?;
     let domain = Some(unquoted(&args.discovery_srv)).filter(|domain| !domain.is_empty());
@@ -200,7 +197,7 @@ fn parse_flag<T>(
 }
 
 /// Parses `host:port`. As in etcd, a leading scheme is ignored.
-fn endpoint(text: &str) -> Option<String> {
+fn listen_address(text: &str) -> Option<String> {
     let text = text.trim();
     let address = text.split_once("://").map_or(text, |(_, address)| address);
     let (host, port) = address.rsplit_once(':')?;
@@ -231,7 +228,9 @@ mod tests {
         ] {
             let (config, level, notices) = parse_args(&args).unwrap().unwrap();
             assert_eq!(notices, [""; 0]);
-            assert_eq!(config.endpoints, ["a:1", "b:2"]);
+            let hosts: Vec<_> =
+                config.endpoints.iter().map(crate::tls::Destination::authority).collect();
+            assert_eq!(hosts, ["a:1", "b:2"]);
             assert_eq!(config.listen_addr, "127.0.0.1:23790");
             assert_eq!(config.retry_delay, Duration::from_secs(10));
             assert_eq!((config.discovery_srv, level.as_str()), (None, "info"));

@@ -9,6 +9,7 @@ mod backup;
 mod cert;
 mod check_data_dir;
 mod data_owner;
+mod endpoints;
 mod gateway;
 mod help;
 mod local_data;

@@ -2,7 +2,7 @@
 //!
 //! It accepts all flags of `serve` and ignores those that apply only to members.
 //! `callboard serve --proxy on` also runs a proxy, which gets its endpoints from the members in
-//! `--initial-cluster`.
+//! `--initial-cluster`, or from discovery.
 
 use std::ffi::OsString;
 use std::io;
@@ -11,12 +11,13 @@ use std::path::PathBuf;
 use clap::CommandFactory as _;
 
 use super::StdStreams;
+use super::endpoints::parse_endpoints;
 use super::startup::{load_config, with_logging};
 use crate::config::{
-    Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode, Url, ValueSource, parse_bool,
-    unquoted,
+    Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode, ValueSource, parse_bool, unquoted,
 };
 use crate::proxy::{cluster_file::ClusterFile, refresh::MemberSource, server};
+use crate::startup::network::{BootstrapError, discovery};
 use crate::telemetry::Telemetry;
 
 const ENDPOINTS: &str = "endpoints";
@@ -28,11 +29,13 @@ const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379";
 pub(super) enum ProxyError {
     #[error("cannot use the proxy directory {}: {source}", .dir.display())]
     ClusterFile { dir: PathBuf, source: io::Error },
+    #[error("cannot find the members (discovery, discovery-srv or discovery-token): {0}")]
+    Discovery(Box<BootstrapError>),
     #[error(transparent)]
     Run(Box<server::RunError>),
 }
 
-/// Forward HTTP requests to endpoints, coalescing identical watches
+/// Forward HTTP requests to a cluster, and send identical polls as one
 #[derive(Debug, PartialEq, Eq, clap::Parser)]
 #[command(
     name = "proxy",
@@ -77,11 +80,14 @@ pub(super) fn run(
     }
 }
 
-/// Runs a proxy for the members of `initial-cluster`, or for those in the cluster file.
+/// Runs a proxy for the members in the cluster file, or else for those of `initial-cluster` or
+/// discovery.
 pub(super) fn run_for_members(config: &Config, _telemetry: Telemetry) -> Result<(), ProxyError> {
-    let peer_urls =
-        config.initial_cluster.iter().flat_map(|member| member.peer_urls.clone()).collect();
-    run_for_peers(config, peer_urls)
+    run_for_peers(config, || {
+        let found = actix::System::new().block_on(discovery::peer_urls(config));
+        let urls = found.map_err(|error| ProxyError::Discovery(Box::new(error)))?;
+        Ok(urls.iter().map(ToString::to_string).collect())
+    })
 }
 
 /// Runs a proxy for a cluster that filled up before this process could join it.
@@ -95,26 +101,24 @@ pub(super) fn run_for_full_cluster(
     );
     let mut config = config.clone();
     config.proxy = ProxyMode::On;
-    run_for_peers(&config, peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect())
+    run_for_peers(&config, || Ok(peer_urls.to_vec()))
 }
 
-fn run_for_peers(config: &Config, peer_urls: Vec<Url>) -> Result<(), ProxyError> {
-    let source = member_source(config, peer_urls)
-        .map_err(|source| ProxyError::ClusterFile { dir: config.data_dir.join("proxy"), source })?;
-    server::run(config, source).map_err(|error| ProxyError::Run(Box::new(error)))
-}
-
-/// Reads the members' peer URLs from the cluster file. If it has none, uses `peer_urls`.
-fn member_source(config: &Config, peer_urls: Vec<Url>) -> io::Result<MemberSource> {
-    let file = ClusterFile::in_data_dir(&config.data_dir)?;
-    let stored = file.read()?.unwrap_or_default();
-    let mut urls: Vec<Url> = stored.iter().filter_map(|url| Url::parse(url).ok()).collect();
+/// Runs a proxy for the peer URLs in the cluster file. If it has none, calls `find_peers`.
+fn run_for_peers(
+    config: &Config,
+    find_peers: impl FnOnce() -> Result<Vec<String>, ProxyError>,
+) -> Result<(), ProxyError> {
+    let unusable = |source| ProxyError::ClusterFile { dir: config.data_dir.join("proxy"), source };
+    let file = ClusterFile::in_data_dir(&config.data_dir).map_err(unusable)?;
+    let mut urls = file.read().map_err(unusable)?.unwrap_or_default();
     if urls.is_empty() {
-        urls = peer_urls;
+        urls = find_peers()?;
     } else {
-        tracing::info!(peer_urls = stored.join(","), "using the peer URLs in the cluster file");
+        tracing::info!(peer_urls = urls.join(","), "using the peer URLs in the cluster file");
     }
-    Ok(MemberSource::Peers { urls, file })
+    server::run(config, MemberSource::Peers { urls, file })
+        .map_err(|error| ProxyError::Run(Box::new(error)))
 }
 
 /// Separates the command's own flags from those of `serve`.
@@ -154,42 +158,6 @@ fn split_args(args: impl IntoIterator<Item = OsString>) -> Result<ProxyArgs, Con
     Ok(proxy_args)
 }
 
-/// Parses endpoint URLs, whose scheme is optional, then sorts and deduplicates them.
-fn parse_endpoints(text: &str) -> Result<Vec<Url>, ConfigError> {
-    let setting = || ValueSource::Flag(ENDPOINTS.to_owned());
-    let syntax_error = |value: &str, expected: &str| ConfigError::Syntax {
-        setting: setting(),
-        value: value.to_owned(),
-        expected: expected.to_owned(),
-    };
-    let mut urls = Vec::new();
-    let parts = || unquoted(text).split(',').map(str::trim).filter(|part| !part.is_empty());
-    if parts().next().is_none() {
-        return Err(syntax_error(text, "comma-separated URLs, such as http://10.0.0.1:2379"));
-    }
-    for part in parts() {
-        let with_scheme =
-            if part.contains("://") { part.to_owned() } else { format!("http://{part}") };
-        let url = Url::parse(with_scheme.trim_end_matches('/'))
-            .map_err(|error| syntax_error(part, &error.to_string()))?;
-        if url.scheme().is_unix() {
-            return Err(ConfigError::NotInThisVersion {
-                setting: setting(),
-                value: part.to_owned(),
-                feature: "Unix sockets here; use http://host:port".to_owned(),
-            });
-        }
-        if url.host().is_empty() || url.port() == 0 {
-            let expected = "URLs with a host and a port, such as http://10.0.0.1:2379";
-            return Err(syntax_error(part, expected));
-        }
-        urls.push(url);
-    }
-    urls.sort();
-    urls.dedup();
-    Ok(urls)
-}
-
 /// Prints the error for a data directory that holds both member and proxy data. Returns the exit
 /// status.
 pub(super) fn report_ambiguous_data_dir(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
@@ -227,26 +195,6 @@ mod tests {
         ] {
             let error = split_args([OsString::from(arg)]).unwrap_err();
             assert_eq!(error.to_string(), line);
-        }
-    }
-
-    #[test]
-    fn endpoints_are_http_or_https() {
-        let parse = |text: &str| {
-            parse_endpoints(text)
-                .map(|urls| urls.iter().map(|url| url.as_str().to_owned()).collect::<Vec<_>>())
-                .map_err(|error| error.to_string())
-        };
-        assert_eq!(parse("http://b:2/,a:1").unwrap(), ["http://a:1", "http://b:2"]);
-        assert_eq!(parse("\"a:1,, b:2,\"\r").unwrap(), ["http://a:1", "http://b:2"]);
-        assert_eq!(parse("https://a:1").unwrap(), ["https://a:1"]);
-        assert_eq!(
-            parse("unix://a:1").unwrap_err(),
-            "unsupported value \"unix://a:1\" for --endpoints: this version does not support Unix sockets here; use http://host:port"
-        );
-        for text in ["", ",", "a", "http://:1", "http://a:0", "http://a:1/v2"] {
-            let error = parse(text).unwrap_err();
-            assert!(error.contains("for --endpoints: expected"), "{error}");
         }
     }
 }

@@ -37,14 +37,18 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
     let is_changed = |(setting, value): &(&Setting, &RawSetting)| !is_default(setting, &value.text);
     if config.proxy != ProxyMode::Off {
         // `callboard proxy` takes its endpoints as an argument, whereas `callboard serve --proxy`
-        // gets them from the members in `initial-cluster`.
+        // gets them from the members in `initial-cluster`, or from discovery.
         let has_endpoints =
             raw.get("proxy").is_some_and(|value| matches!(value.source, ValueSource::Command(_)));
         let unused: Vec<String> = raw
             .iter()
             .filter(is_changed)
             .filter(|(setting, _)| {
-                !is_used_by_proxy(setting) || (has_endpoints && setting.name == "initial-cluster")
+                let finds_members = setting.name == "initial-cluster"
+                    || (setting.name.starts_with("discovery")
+                        && setting.name != "discovery-fallback"
+                        && setting.support == SettingSupport::Used);
+                if finds_members { has_endpoints } else { !is_used_by_proxy(setting) }
             })
             .map(|(_, value)| value.source.to_string())
             .collect();

@@ -29,13 +29,18 @@ pub(super) fn validate(
     if is_member {
         super::tls::check_no_plain_listener(raw, config)?; // a proxy has no peer port
     }
+    let mut client_tls = config.client_tls.clone();
+    if !is_member && client_tls.serving.cert_file.is_none() && !client_tls.auto {
+        // `trusted-ca-file` then only verifies the proxy's endpoints.
+        client_tls.serving.client_cert_auth = raw.value("client-cert-auth");
+    }
     for (name, urls) in [
         ("listen-client-urls", &config.listen_client_urls),
         ("listen-client-http-urls", &config.listen_client_http_urls),
         ("listen-metrics-urls", &config.listen_metrics_urls),
     ] {
         check_listen_urls(raw, name, urls)?;
-        check_https(raw, name, urls, &config.client_tls, CLIENT_HTTPS, notices)?;
+        check_https(raw, name, urls, &client_tls, CLIENT_HTTPS, notices)?;
     }
     let peer_urls = &config.initial_advertise_peer_urls;
     check_advertised_urls(raw, "initial-advertise-peer-urls", peer_urls)?;

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use callboard_common::dial::split_authority;
+
 /// The scheme of a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
@@ -76,28 +78,12 @@ impl Url {
         if address.contains(['/', '@']) {
             return Err(UrlError::Path);
         }
-        let (host, port) = address.rsplit_once(':').ok_or(UrlError::Address)?;
-        if !port.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(UrlError::Address);
-        }
-        let port = if port.is_empty() { 0 } else { port.parse().map_err(|_| UrlError::Address)? };
-        let host = match host.strip_prefix('[') {
-            Some(inside) => {
-                let inside = inside.strip_suffix(']').ok_or(UrlError::Address)?;
-                let (address, zone) = inside.split_once("%25").unwrap_or((inside, ""));
-                address.parse::<std::net::Ipv6Addr>().map_err(|_| UrlError::Address)?;
-                if address.len() < inside.len() && !is_zone(zone) {
-                    return Err(UrlError::Address);
-                }
-                inside.replacen("%25", "%", 1)
-            }
-            None if host.contains([':', '%']) => return Err(UrlError::Address), // IPv6 needs brackets
-            None => host.to_owned(),
-        };
-        if host.chars().any(|c| c.is_whitespace() || c.is_control()) {
-            return Err(UrlError::Address);
-        }
-        Ok(Url { text, scheme, host, port })
+        // As in etcd, the colon before the port is required, and so is the `%25` before a zone.
+        let has_colon = address.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
+        let has_bare_zone = address.contains('%') && !address.contains("%25");
+        let parts = split_authority(address).filter(|_| has_colon && !has_bare_zone);
+        let (host, port) = parts.ok_or(UrlError::Address)?;
+        Ok(Url { text, scheme, host, port: port.unwrap_or(0) })
     }
 
     /// Returns the URL with another port.
@@ -162,11 +148,6 @@ impl Url {
             || self.host.eq_ignore_ascii_case("localhost")
             || address.parse::<IpAddr>().is_ok()
     }
-}
-
-/// Whether `text` can be the name of a network interface, as in `[fe80::1%25eth0]`.
-fn is_zone(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
 impl fmt::Display for Url {

@@ -27,7 +27,7 @@ use crate::{
 /// The header with the store's revision at the time of a response.
 pub const REVISION: HeaderName = HeaderName::from_static("callboard-revision");
 
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+pub const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const TIMEOUT_MAX: Duration = Duration::from_mins(10);
 
 /// The `timeout` parameter is malformed or out of range.

@@ -26,7 +26,7 @@ pub mod grpc;
 pub(crate) mod host_names;
 mod json;
 mod log_level;
-mod long_poll;
+pub(crate) mod long_poll;
 mod metrics_route;
 pub mod path;
 pub mod peer;

@@ -13,9 +13,11 @@ use super::{
     json,
     response::{self, ApiResponse},
     routing::{Api, get_only},
+    v2::headers::set_cluster_id,
 };
 use crate::{
     command::AlarmKind,
+    freshness::RequestKind,
     published::Unavailable,
     service::{ApiContext, error::RequestError},
     storage::mvcc::Member,
@@ -179,7 +181,12 @@ impl Check {
             Check::LinearizableRead if availability.is(Unavailable::Corrupt) => {
                 Some(CORRUPT.to_owned())
             }
-            Check::LinearizableRead => api.read_index().await.err().map(|e| e.to_string()),
+            // A member that is cut off says so at once, which tells it from one that is frozen.
+            Check::LinearizableRead => tokio::select! {
+                biased;
+                result = api.read_index() => result.err().map(|error| error.to_string()),
+                () = api.gives_up(RequestKind::FailFast) => Some(RequestError::NoLeader.to_string()),
+            },
             Check::Disk => availability
                 .is(Unavailable::DiskUnwritable)
                 .then(|| RequestError::Unwritable.to_string()),
@@ -223,13 +230,15 @@ async fn run_checks(api: Api, request: HttpRequest, checks: &[Check]) -> ApiResp
     }
     if failed {
         lines.push('\n'); // as in etcd, where `http.Error` adds another line break
-        return response::error_text(StatusCode::SERVICE_UNAVAILABLE, lines);
+    } else if verbose {
+        lines.push_str("ok\n");
+    } else {
+        "ok\n".clone_into(&mut lines);
     }
-    if !verbose {
-        lines.clear();
-    }
-    lines.push_str("ok\n");
-    response::error_text(StatusCode::OK, lines)
+    let status = if failed { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    let mut response = response::error_text(status, lines);
+    set_cluster_id(&mut response, &api); // a proxy uses only the members of one cluster
+    response
 }
 
 /// Parses the `verbose` and `exclude` parameters.

@@ -167,6 +167,13 @@ impl MemoryStatus {
         self.pool().try_take(Account::WaitingSmallBodies, bytes)
     }
 
+    /// Returns the memory for a response that a proxy keeps for several clients, or `None` if it does
+    /// not fit.
+    pub fn try_hold_response(&self, bytes: usize) -> Option<PoolPermit> {
+        self.count_traffic(bytes);
+        self.pool().try_hold(Account::Events, bytes)
+    }
+
     fn try_charge(&self, account: Account, bytes: u64) -> bool {
         self.count_traffic(bytes as usize);
         let fits =

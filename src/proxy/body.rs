@@ -1,78 +1,105 @@
-//! The response body sent to a client: complete, streamed from an endpoint, or a shared watch's
-//! event.
+//! The response body sent to a client.
 
 use std::{
-    future::Future,
+    io, mem,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
 
-use actix_http::body::{BodySize, MessageBody};
+use actix_http::{
+    Response, ResponseHead,
+    body::{BodySize, MessageBody},
+};
 use bytes::Bytes;
 
-use super::{
-    share::SharedEventReceiver,
-    upstream::{BodyInterrupted, UpstreamBody},
-};
+use super::upstream::{UpstreamBody, UpstreamResponse};
 
-/// Completes when a watch must end without an event, for example on proxy shutdown. An error breaks
-/// the connection.
-pub type WatchEnd = Pin<Box<dyn Future<Output = Option<BodyInterrupted>>>>;
+/// A response to a client of the proxy.
+pub type ProxyResponse = Response<ProxyBody>;
 
-/// The body of a response to a client.
-pub enum ProxyBody {
-    Complete(Bytes),
-    /// A body that is forwarded as it arrives from an endpoint.
-    Streamed {
-        /// The body from the endpoint.
-        body: UpstreamBody,
-        /// Its length, if known.
-        size: BodySize,
-        /// For a watch: when to end it without an event.
-        end: Option<WatchEnd>,
-    },
-    /// The event of a shared watch.
-    SharedEvent {
-        event: SharedEventReceiver,
-        /// When to end the watch without an event.
-        end: WatchEnd,
-    },
+type LocalFuture<T> = Pin<Box<dyn Future<Output = io::Result<T>>>>;
+
+/// The body of a response to a client. An error breaks the connection, so that the body does not
+/// appear complete.
+pub struct ProxyBody {
+    content: UpstreamBody,
+    /// Replaces `content` once the event of a v2 poll is there.
+    event: Option<LocalFuture<UpstreamBody>>,
+    /// Completes when a watch must end without an event.
+    end: Option<LocalFuture<()>>,
+}
+
+impl From<UpstreamBody> for ProxyBody {
+    fn from(content: UpstreamBody) -> ProxyBody {
+        ProxyBody { content, event: None, end: None }
+    }
+}
+
+impl ProxyBody {
+    pub fn whole(bytes: impl Into<Bytes>) -> ProxyBody {
+        UpstreamBody::Whole(bytes.into()).into()
+    }
+
+    /// Returns a body that has to wait for its content.
+    pub fn deferred(event: impl Future<Output = io::Result<UpstreamBody>> + 'static) -> ProxyBody {
+        ProxyBody { event: Some(Box::pin(event)), ..ProxyBody::whole(Bytes::new()) }
+    }
+
+    /// Makes a body that waits end with the result of `end`.
+    pub fn ending_with(self, end: impl Future<Output = io::Result<()>> + 'static) -> ProxyBody {
+        ProxyBody { end: Some(Box::pin(end)), ..self }
+    }
+
+    fn poll_content(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
+        if let Some(event) = &mut self.event {
+            let content = ready!(event.as_mut().poll(cx));
+            self.event = None;
+            self.content = content?;
+        }
+        match &mut self.content {
+            UpstreamBody::Whole(bytes) => {
+                Poll::Ready(Ok((!bytes.is_empty()).then(|| mem::take(bytes))))
+            }
+            UpstreamBody::Arriving(body) => body.poll_chunk(cx),
+        }
+    }
 }
 
 impl MessageBody for ProxyBody {
-    type Error = BodyInterrupted;
+    type Error = io::Error;
 
     fn size(&self) -> BodySize {
-        match self {
-            ProxyBody::Complete(bytes) => BodySize::Sized(bytes.len() as u64),
-            ProxyBody::Streamed { size, .. } => *size,
-            ProxyBody::SharedEvent { .. } => BodySize::Stream,
+        match &self.content {
+            _ if self.event.is_some() => BodySize::Stream,
+            UpstreamBody::Whole(bytes) => BodySize::Sized(bytes.len() as u64),
+            UpstreamBody::Arriving(body) => body.size,
         }
     }
 
     fn poll_next(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, BodyInterrupted>>> {
-        match &mut *self {
-            ProxyBody::Complete(bytes) if bytes.is_empty() => Poll::Ready(None),
-            ProxyBody::Complete(bytes) => Poll::Ready(Some(Ok(std::mem::take(bytes)))),
-            ProxyBody::Streamed { body, end, .. } => {
-                if let Poll::Ready(chunk) = body.poll_chunk(cx) {
-                    return Poll::Ready(chunk);
-                }
-                match end {
-                    Some(end) => end.as_mut().poll(cx).map(|error| error.map(Err)),
-                    None => Poll::Pending,
-                }
-            }
-            ProxyBody::SharedEvent { event, end } => {
-                if let Poll::Ready(event) = event.poll_event(cx) {
-                    *self = ProxyBody::Complete(Bytes::new()); // single-event watch
-                    return Poll::Ready(Some(event));
-                }
-                end.as_mut().poll(cx).map(|error| error.map(Err))
-            }
+    ) -> Poll<Option<io::Result<Bytes>>> {
+        match (self.poll_content(cx), &mut self.end) {
+            (Poll::Ready(chunk), _) => Poll::Ready(chunk.transpose()),
+            (Poll::Pending, Some(end)) => end.as_mut().poll(cx).map(|end| end.err().map(Err)),
+            (Poll::Pending, None) => Poll::Pending,
         }
     }
+}
+
+/// Builds a client's response from an endpoint's.
+pub fn from_upstream(UpstreamResponse { mut head, body }: UpstreamResponse) -> ProxyResponse {
+    let mut response = Response::with_body(head.status, body.into());
+    mem::swap(response.headers_mut(), &mut head.headers);
+    response
+}
+
+/// Builds a client's response with a copy of a head that several clients get.
+pub fn from_shared(head: &ResponseHead, body: ProxyBody) -> ProxyResponse {
+    let mut response = Response::with_body(head.status, body);
+    for (name, value) in &head.headers {
+        response.headers_mut().append(name.clone(), value.clone());
+    }
+    response
 }

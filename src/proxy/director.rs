@@ -1,214 +1,291 @@
-//! Selects endpoints for a client's requests. Failed endpoints are skipped for a while. Performs no
-//! I/O; the caller supplies the time.
+//! Keeps the proxy with its cluster: opens only connections whose server names that cluster.
 //!
-//! Rendezvous hashing gives each client connection its own endpoint order. This spreads connections
-//! across all endpoints, and when an endpoint fails, only its connections move. Connections are
-//! sticky, because another member may lag slightly and return older data to the client.
+//! An address can lead to another server at any time, such as an advertised `localhost`, or a name
+//! whose record has changed. Each new connection therefore begins with a request for the cluster ID.
 
 use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
+    collections::BTreeMap,
+    io,
+    os::fd::AsFd as _,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
+use actix_http::{ResponseHead, StatusCode, header::HeaderValue};
+use callboard_common::{dial, platform};
 use tokio::time::Instant;
+use tracing::{info, warn};
 
-use super::pool::Pool;
-use crate::{config::Url, tls::Destination};
+use super::{
+    check::{self, Finding, RESPONSE_BYTES_MAX},
+    cluster_choice::{Cluster, ClusterChoice, Sighting},
+    connection::Connection,
+    endpoint::{Endpoint, Endpoints},
+    health::Health,
+    lock,
+};
+use crate::{
+    config::Config,
+    memory::MemoryStatus,
+    service::shutdown::ShutdownSignal,
+    tls::{Destination, Dialer},
+};
 
-/// A member that requests are forwarded to.
-#[derive(Debug)]
-pub struct Endpoint {
-    pub url: Url,
-    /// Idle connections to the endpoint.
-    pub pool: Pool,
-    /// After a failure, the time until which the endpoint is skipped.
-    down_until: Mutex<Option<Instant>>,
-    /// Whether the last readiness check failed.
-    pub is_unready: AtomicBool,
-    /// When that check ended. Locked during a check, so that concurrent requests share it.
-    pub checked_at: tokio::sync::Mutex<Option<Instant>>,
+/// How long an endpoint may take for the TLS handshake, and for naming its cluster.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The member list of the v2 API.
+pub const MEMBERS_PATH: &str = "/v2/members";
+
+/// Why a connection cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it responds with status {0} instead of a cluster ID")]
+    Unready(StatusCode),
+    #[error("the address leads to this proxy")]
+    Loop,
+    #[error("its cluster ID is {0}, which is not the one that this proxy serves")]
+    OtherCluster(Cluster),
 }
 
-impl Endpoint {
-    /// Creates an endpoint that is up.
-    pub fn new(url: Url) -> Arc<Endpoint> {
-        Arc::new(Endpoint {
-            url,
-            pool: Pool::default(),
-            down_until: Mutex::new(None),
-            is_unready: AtomicBool::new(false),
-            checked_at: tokio::sync::Mutex::default(),
-        })
-    }
-
-    /// Returns `host:port`, as in the URL.
-    pub fn authority(&self) -> &str {
-        let text = self.url.as_str();
-        text.split_once("://").map_or(text, |(_, authority)| authority)
-    }
-
-    /// Returns the host and port to connect to.
-    pub fn destination(&self) -> Destination {
-        let (host, port) = self.url.address();
-        Destination { is_secure: self.url.scheme().is_tls(), host: host.to_owned(), port }
-    }
-
-    /// Whether requests may be sent to the endpoint.
-    pub fn is_up(&self, now: Instant) -> bool {
-        self.down_until().is_none_or(|until| until <= now)
-    }
-
-    /// Marks the endpoint as up after a response.
-    pub fn mark_up(&self) {
-        *self.down_until() = None;
-    }
-
-    /// Marks the endpoint as down until the given time.
-    pub fn mark_down(&self, until: Option<Instant>) {
-        *self.down_until() = until;
-    }
-
-    fn down_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.down_until.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// What an endpoint has said about itself.
+#[derive(Clone, Copy, Debug)]
+struct Introduction {
+    cluster: Cluster,
+    /// Whether it knows the mark of a shared poll. 0.10.0 does not, and names no cluster in a probe.
+    knows_shared_polls: bool,
+    /// Whether it has passed its latest check, whatever its cluster.
+    is_ready: bool,
 }
 
-/// The list of endpoints.
-#[derive(Debug)]
+const UNNAMED: Introduction =
+    Introduction { cluster: Cluster::Unnamed, knows_shared_polls: false, is_ready: false };
+
+/// The endpoints of the proxy, and the cluster that they must belong to.
 pub struct Director {
-    endpoints: Mutex<Vec<Arc<Endpoint>>>,
-    failure_wait: Duration,
+    pub endpoints: Endpoints,
+    /// The endpoints in the options, as opposed to those that members advertise.
+    pub configured: Vec<Destination>,
+    /// Triggered once the first checks have had the chance to choose a cluster.
+    pub started: ShutdownSignal,
+    /// The header line that marks this process's requests, so that it recognizes them.
+    pub via: String,
+    pub dialer: Arc<Dialer>,
+    choice: Mutex<ClusterChoice>,
+    /// By name, the endpoints to which a check has a connection.
+    introductions: Mutex<BTreeMap<String, Introduction>>,
+    knows_shared_polls: AtomicBool,
+    memory: Arc<MemoryStatus>,
+    dial_timeout: Duration,
+    write_timeout: Duration,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics while it holds one of these locks.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns the cluster that a response names.
+pub fn cluster_of(head: &ResponseHead) -> Cluster {
+    Cluster::from_header(head.headers.get(Cluster::HEADER).map(HeaderValue::as_bytes))
 }
 
 impl Director {
-    /// Creates an empty list. An endpoint is skipped for `failure_wait` after a failure.
-    pub fn new(failure_wait: Duration) -> Director {
-        Director { endpoints: Mutex::default(), failure_wait }
-    }
-
-    /// Returns all endpoints, including those that are down.
-    pub fn all(&self) -> Vec<Arc<Endpoint>> {
-        locked(&self.endpoints).clone()
-    }
-
-    /// Replaces the list and returns whether it changed. Retained endpoints keep their connections
-    /// and state.
-    pub fn replace(&self, urls: &[Url]) -> bool {
-        let mut endpoints = locked(&self.endpoints);
-        let existing = |url: &Url| endpoints.iter().find(|endpoint| endpoint.url == *url).cloned();
-        let new: Vec<_> = urls
-            .iter()
-            .map(|url| existing(url).unwrap_or_else(|| Endpoint::new(url.clone())))
-            .collect();
-        let has_changed = new.len() != endpoints.len()
-            || new.iter().zip(&*endpoints).any(|(new, old)| new.url != old.url);
-        *endpoints = new;
-        has_changed
-    }
-
-    /// Returns the endpoints that are up, in the order in which to try them. `client` must be the
-    /// same for all requests of a connection.
-    pub fn candidates(&self, client: u64, now: Instant) -> Vec<Arc<Endpoint>> {
-        let mut up: Vec<_> = self.all().into_iter().filter(|e| e.is_up(now)).collect();
-        up.sort_by_key(|endpoint| rank(client, &endpoint.url));
-        up
-    }
-
-    /// Returns the endpoints that are down, beginning with the one whose failure is the oldest.
-    pub fn skipped(&self, now: Instant) -> Vec<Arc<Endpoint>> {
-        let mut down: Vec<_> = self.all().into_iter().filter(|e| !e.is_up(now)).collect();
-        down.sort_by_cached_key(|endpoint| *endpoint.down_until());
-        down
-    }
-
-    /// Marks an endpoint as down after a failure. Returns whether it was up before.
-    pub fn mark_down(&self, endpoint: &Endpoint, now: Instant) -> bool {
-        let was_up = endpoint.is_up(now);
-        endpoint.mark_down(now.checked_add(self.failure_wait));
-        was_up
-    }
-}
-
-fn rank(client: u64, url: &Url) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    client.hash(&mut hasher);
-    url.as_str().hash(&mut hasher);
-    hasher.finish()
-}
-
-/// Computes the `client` argument of [`Director::candidates`] from a client's address, or from any
-/// other key that must stick to one endpoint.
-pub fn client_number(key: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    key.hash(&mut hasher);
-    hasher.finish()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeMap;
-
-    use super::*;
-
-    fn urls(ports: &[u16]) -> Vec<Url> {
-        ports.iter().map(|port| Url::parse(&format!("http://a:{port}")).unwrap()).collect()
-    }
-
-    fn director(ports: &[u16]) -> Director {
-        let director = Director::new(Duration::from_secs(5));
-        director.replace(&urls(ports));
-        director
-    }
-
-    fn first(director: &Director, client: u64, now: Instant) -> u16 {
-        director.candidates(client, now)[0].url.port()
-    }
-
-    #[test]
-    fn clients_are_distributed_and_stay_with_their_endpoint() {
-        let (director, now) = (director(&[1, 2, 3]), Instant::now());
-        let mut counts = BTreeMap::new();
-        for client in 0..300 {
-            let port = first(&director, client, now);
-            assert_eq!(first(&director, client, now), port);
-            *counts.entry(port).or_insert(0) += 1;
+    pub fn new(
+        config: &Config,
+        configured: Vec<Destination>,
+        dialer: Arc<Dialer>,
+        memory: Arc<MemoryStatus>,
+    ) -> Director {
+        let dial_timeout = Some(config.proxy_dial_timeout).filter(|limit| !limit.is_zero());
+        Director {
+            endpoints: Endpoints::default(),
+            configured,
+            started: ShutdownSignal::default(),
+            via: format!("Via: 1.1 callboard ({:016x})\r\n", rand::random::<u64>()),
+            dialer,
+            choice: Mutex::default(),
+            introductions: Mutex::default(),
+            knows_shared_polls: AtomicBool::new(false),
+            memory,
+            dial_timeout: dial_timeout.unwrap_or(Duration::MAX),
+            write_timeout: config.proxy_write_timeout,
         }
-        assert!(counts.len() == 3 && counts.values().all(|count| *count > 50), "{counts:?}");
     }
 
-    #[test]
-    fn only_the_clients_of_a_failed_endpoint_move() {
-        let (director, now) = (director(&[1, 2, 3]), Instant::now());
-        let before: Vec<u16> = (0..100).map(|client| first(&director, client, now)).collect();
-        let failed = director.all().into_iter().find(|e| e.url.port() == 2).unwrap();
-        assert!(director.mark_down(&failed, now));
-        assert!(!director.mark_down(&failed, now), "it was down already");
-        for (client, before) in before.iter().enumerate() {
-            let after = first(&director, client as u64, now);
-            assert!(after != 2 && (after == *before || *before == 2));
+    /// Returns whether the value of a `Via` header names this process.
+    pub fn is_in_via(&self, value: &[u8]) -> bool {
+        let own = self.via.trim_start_matches("Via: ").trim_end();
+        memchr::memmem::find(value, own.as_bytes()).is_some()
+    }
+
+    pub fn cluster(&self) -> Option<Cluster> {
+        lock(&self.choice).current
+    }
+
+    /// Whether all members that respond notice a shared poll when they report on their watchers.
+    pub fn knows_shared_polls(&self) -> bool {
+        self.knows_shared_polls.load(Relaxed)
+    }
+
+    /// Returns the endpoints that respond, in the order of the options.
+    pub fn sightings(&self) -> Vec<Sighting> {
+        let (endpoints, introductions) = (self.endpoints.all(), lock(&self.introductions));
+        let sighting = |it: &Arc<Endpoint>| Some(self.sighting(it, *introductions.get(&it.name)?));
+        endpoints.iter().filter_map(sighting).collect()
+    }
+
+    fn sighting(&self, endpoint: &Endpoint, introduction: Introduction) -> Sighting {
+        Sighting {
+            cluster: introduction.cluster,
+            is_ready: introduction.is_ready && endpoint.history().health != Health::Silent,
+            is_configured: self.configured.contains(&endpoint.destination),
         }
-        let later = now + Duration::from_secs(5);
-        let again: Vec<u16> = (0..100).map(|client| first(&director, client, later)).collect();
-        assert_eq!(again, before);
-        failed.mark_up();
-        assert_eq!(director.candidates(0, now).len(), 3);
     }
 
-    #[test]
-    fn an_endpoint_that_stays_in_the_list_keeps_its_state() {
-        let (director, now) = (director(&[1, 2]), Instant::now());
-        let two = director.all()[1].clone();
-        director.mark_down(&two, now);
-        assert!(!director.replace(&urls(&[1, 2])));
-        assert!(director.replace(&urls(&[2, 3])));
-        let ports: Vec<u16> = director.candidates(0, now).iter().map(|e| e.url.port()).collect();
-        assert_eq!(ports, [3]);
-        assert!(Arc::ptr_eq(&two, &director.all()[0]));
+    /// Calls [`ClusterChoice::review`], and disconnects the clients of a cluster that it gives up.
+    pub fn review(&self, sightings: &[Sighting], configured: usize) -> bool {
+        let mut choice = lock(&self.choice);
+        let previous = choice.current;
+        let has_changed = choice.review(sightings, configured, Instant::now());
+        let Some(cluster) = choice.current.filter(|_| has_changed) else { return false };
+        drop(choice);
+        if let Some(previous) = previous {
+            warn!(%previous, %cluster, "serving another cluster, which has replaced the previous one");
+            for endpoint in self.endpoints.all().iter() {
+                endpoint.close_connections();
+            }
+        } else {
+            info!(%cluster, "found the cluster");
+        }
+        true
+    }
+
+    /// Opens a connection for clients.
+    pub async fn open(
+        &self,
+        endpoint: &Endpoint,
+        receive_buffer: Option<u32>,
+    ) -> Result<Connection, OpenError> {
+        let (connection, introduction) =
+            self.introduce(endpoint, receive_buffer, &endpoint.closing()).await?;
+        // The endpoint may have started since its last check.
+        if self.cluster().is_none() {
+            self.review(&[self.sighting(endpoint, introduction)], self.configured.len());
+        }
+        self.admit(endpoint, introduction.cluster)?;
+        endpoint.record_connection();
+        Ok(connection)
+    }
+
+    /// Fails unless an endpoint of this cluster may be used.
+    fn admit(&self, endpoint: &Endpoint, cluster: Cluster) -> Result<(), OpenError> {
+        let is_vouched_for =
+            cluster != Cluster::Unnamed || self.configured.contains(&endpoint.destination);
+        if is_vouched_for && self.cluster().is_none_or(|current| current == cluster) {
+            return Ok(());
+        }
+        Err(OpenError::OtherCluster(cluster))
+    }
+
+    /// Opens a connection, and asks for the cluster ID.
+    async fn introduce(
+        &self,
+        endpoint: &Endpoint,
+        receive_buffer: Option<u32>,
+        closing: &Arc<ShutdownSignal>,
+    ) -> Result<(Connection, Introduction), OpenError> {
+        let connect = async || {
+            let destination = &endpoint.destination;
+            let tcp = dial::connect(destination, self.dial_timeout, receive_buffer).await?;
+            platform::set_write_timeout(tcp.as_fd(), self.write_timeout)?;
+            let handshake = self.dialer.handshake(destination, tcp);
+            let io = dial::within(HANDSHAKE_TIMEOUT, handshake).await?;
+            io::Result::Ok(Connection::new(io, &self.memory, Arc::clone(closing)))
+        };
+        let mut connection = connect().await?;
+        // etcd names its cluster only in the v2 API.
+        for path in ["/livez", MEMBERS_PATH] {
+            let request = connection.get(&endpoint.host, path, &self.via, RESPONSE_BYTES_MAX);
+            let (head, _) = dial::within(HANDSHAKE_TIMEOUT, request).await?;
+            match head.status {
+                StatusCode::LOOP_DETECTED => return Err(OpenError::Loop),
+                status if status.is_server_error() => return Err(OpenError::Unready(status)),
+                // A reverse proxy in between may allow only one request per connection.
+                _ if !connection.is_reusable() => connection = connect().await?,
+                _ => {}
+            }
+            if let cluster @ Cluster::Id(_) = cluster_of(&head) {
+                let knows_shared_polls = path != MEMBERS_PATH;
+                return Ok((connection, Introduction { cluster, knows_shared_polls, ..UNNAMED }));
+            }
+        }
+        Ok((connection, UNNAMED))
+    }
+
+    /// Checks an endpoint for as long as this runs.
+    pub async fn monitor(&self, endpoint: &Endpoint) {
+        let mut kept = None;
+        let check = async || {
+            if let Some(connection) = kept.take()
+                && let Ok(finding) = self.ask(endpoint, connection, &mut kept).await
+            {
+                return finding;
+            }
+            self.record_introduction(endpoint, None);
+            let result = match self.introduce(endpoint, None, &Arc::default()).await {
+                Ok(connection) => self.ask(endpoint, connection, &mut kept).await,
+                Err(error) => Err(error),
+            };
+            result.unwrap_or_else(|error| match error {
+                OpenError::Io(error) => Finding::of_error(&error),
+                OpenError::Unready(_) => Finding::new(Health::Unready, error),
+                OpenError::Loop | OpenError::OtherCluster(_) => {
+                    Finding::new(Health::Foreign, error)
+                }
+            })
+        };
+        check::monitor(&self.endpoints, endpoint, check).await;
+    }
+
+    /// Runs one check, and leaves its connection in `kept` if it can be used again.
+    async fn ask(
+        &self,
+        endpoint: &Endpoint,
+        (mut connection, mut introduction): (Connection, Introduction),
+        kept: &mut Option<(Connection, Introduction)>,
+    ) -> Result<Finding, OpenError> {
+        self.record_introduction(endpoint, Some(introduction));
+        let (head, body) = check::ask(&mut connection, endpoint, &self.via).await?;
+        // Behind a reverse proxy, the same connection can lead to another server.
+        if let cluster @ Cluster::Id(_) = cluster_of(&head) {
+            introduction = Introduction { cluster, knows_shared_polls: true, ..introduction };
+        }
+        introduction.is_ready = !head.status.is_server_error();
+        self.record_introduction(endpoint, Some(introduction));
+        *kept = connection.is_reusable().then_some((connection, introduction));
+        Ok(match self.admit(endpoint, introduction.cluster) {
+            Ok(()) => Finding::of_response(&head, &body),
+            Err(error) => Finding::new(Health::Foreign, error),
+        })
+    }
+
+    fn record_introduction(&self, endpoint: &Endpoint, introduction: Option<Introduction>) {
+        let (current, mut introductions) = (self.cluster(), lock(&self.introductions));
+        match introduction {
+            Some(introduction) => introductions.insert(endpoint.name.clone(), introduction),
+            None => introductions.remove(&endpoint.name),
+        };
+        let mut members =
+            introductions.values().filter(|it| current.is_none_or(|id| id == it.cluster));
+        if let Some(first) = members.next() {
+            let all_know = first.knows_shared_polls && members.all(|it| it.knows_shared_polls);
+            self.knows_shared_polls.store(all_know, Relaxed);
+        }
+    }
+
+    /// Forgets an endpoint that is no longer checked.
+    pub fn retire(&self, endpoint: &Endpoint) {
+        self.record_introduction(endpoint, None);
+        endpoint.close_connections();
     }
 }

@@ -1,44 +1,36 @@
 //! Forwards a request to the first endpoint that responds.
 //!
-//! Writes are never executed twice: after a failure, reads are always retried on the next endpoint,
-//! but writes only if the failed endpoint cannot have received them. A write therefore goes to an
-//! endpoint that has just passed a readiness check, if there is one.
-//!
-//! Endpoints that have failed recently are the last resort: in a rolling restart, they are back by
-//! the time that the last one stops.
+//! After a failure, a request that can be repeated goes to the next endpoint. Any other does so only if
+//! the failed endpoint cannot have received it. Endpoints that fail their checks are the last resort:
+//! they may serve stale data, or have returned since.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{rc::Rc, time::Duration};
 
-use bytes::Bytes;
-use hyper::{HeaderMap, Method, StatusCode, Uri};
-use tokio::time::{Instant, timeout};
-use tracing::{debug, info, warn};
+use actix_http::StatusCode;
+use tokio::time::{Instant, timeout_at};
+use tracing::{debug, warn};
 
 use super::{
-    Proxy,
-    director::Endpoint,
-    upstream::{self, UpstreamError, UpstreamRequest, UpstreamResponse},
+    Proxy, Worker,
+    endpoint::Endpoint,
+    request::UpstreamRequest,
+    upstream::{self, UpstreamError, UpstreamResponse},
+    waiting::Waiting,
 };
+use crate::http::v2;
 
-/// The readiness check. A `CORRUPT` alarm would fail it on all members, so that is excluded.
-const READY_PATH: &str = "/readyz?exclude=data_corruption";
-/// How long a readiness check may take. A member without a leader responds only after seconds.
-const READY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the result of a readiness check is used.
-const READY_LIFETIME: Duration = Duration::from_secs(1);
-/// Maximum size of the response to a readiness check.
-const READY_BYTES_MAX: usize = 4096;
+/// After a poll has waited this long at one endpoint, the others that it has tried may be back.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// How long after its `timeout` a poll may be unanswered. That is enough to move it to another member.
+const OVERDUE_AFTER: Duration = Duration::from_secs(4);
 
-/// Why a request got no response. The messages match etcd's, except for `OutcomeUnknown`.
+/// Why a request got no response. The first two messages match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// All endpoints are down, or there are none.
     #[error("httpproxy: zero endpoints currently available")]
     NoEndpoint,
-    /// All endpoints failed. Holds the number of endpoints.
+    /// All endpoints failed. Holds the number of those that had been up.
     #[error("httpproxy: unable to get response from {0} endpoint(s)")]
     AllFailed(usize),
     /// An endpoint may have received a write, but did not respond.
@@ -46,141 +38,90 @@ pub enum ForwardError {
         "httpproxy: no response from the endpoint; the request may or may not have been applied"
     )]
     OutcomeUnknown,
+    #[error(
+        "httpproxy: the endpoint has failed, and the poll may have missed a change; only a poll with \
+         since or a tag continues on another member"
+    )]
+    PollInterrupted,
+    #[error("httpproxy: no member has responded within the timeout of the poll")]
+    PollOverdue,
+    #[error("httpproxy: the proxy is shutting down")]
+    ShuttingDown,
 }
 
-/// Tries each endpoint in turn until one responds. A read that gets status 503, as from a learner, is
-/// retried on the next. `client` is passed to
-/// [`Director::candidates`](super::director::Director::candidates).
+/// Tries each endpoint in turn until one responds. A repeatable request that gets status 503, as from a
+/// learner, also goes to the next. `client` is passed to
+/// [`Endpoints::choose`](super::endpoint::Endpoints::choose).
 pub async fn forward(
-    proxy: &Arc<Proxy>,
+    worker: &Rc<Worker>,
     request: &UpstreamRequest,
     client: u64,
 ) -> Result<UpstreamResponse, ForwardError> {
-    let now = Instant::now();
-    let (mut candidates, skipped) =
-        (proxy.director.candidates(client, now), proxy.director.skipped(now));
-    if candidates.len() > 1 && !proxy.settings.proxy_failure_wait.is_zero() {
-        prefer_ready(proxy, &mut candidates, !request.is_repeatable()).await;
-    }
-    let mut unavailable = None;
-    for (tried, endpoint) in candidates.iter().chain(&skipped).enumerate() {
-        if tried >= candidates.len() && !may_have_returned(proxy, endpoint, request).await {
-            continue;
-        }
-        match upstream::send(endpoint, request, proxy, &proxy.endpoints_tls).await {
-            Ok(response) => {
-                // The request may be the cause of an error, so the endpoint stays in rotation.
-                endpoint.mark_up();
-                if response.head.status != StatusCode::SERVICE_UNAVAILABLE
-                    || !request.is_repeatable()
-                {
-                    return Ok(response);
-                }
-                unavailable = Some(response);
+    // A plain v2 read is not linearizable, and must not miss the event of a shared poll.
+    let is_v2 = request.path().starts_with(v2::keys::SCOPE.as_bytes());
+    let client = if is_v2 { worker.proxy.v2_client } else { client };
+    let Waiting::Positioned { deadline: Some(deadline), .. } = request.waiting else {
+        return try_endpoints(worker, request, client).await;
+    };
+    let attempts = timeout_at(deadline + OVERDUE_AFTER, try_endpoints(worker, request, client));
+    attempts.await.unwrap_or(Err(ForwardError::PollOverdue))
+}
+
+async fn try_endpoints(
+    worker: &Rc<Worker>,
+    request: &UpstreamRequest,
+    client: u64,
+) -> Result<UpstreamResponse, ForwardError> {
+    let director = &worker.proxy.director;
+    let (mut tried, mut up_count, mut unavailable) = (Vec::new(), 0, None);
+    while let Some((endpoint, rank)) = director.endpoints.choose(client, &tried) {
+        let sent = Instant::now();
+        let has_arrived = match upstream::send(worker, &endpoint, request).await {
+            // The request may be the cause of an error, so the endpoint stays in rotation.
+            Ok(response)
+                if response.head.status == StatusCode::SERVICE_UNAVAILABLE
+                    && request.is_repeatable() =>
+            {
+                unavailable = Some(Box::new(response));
+                true
             }
+            Ok(response) => return Ok(response),
             Err(error) => {
-                record_failure(proxy, endpoint, &error);
-                if matches!(error, UpstreamError::NoResponse(_)) && !request.is_repeatable() {
-                    return Err(ForwardError::OutcomeUnknown);
+                record_failure(&worker.proxy, &endpoint, &error);
+                match error {
+                    UpstreamError::NotSent(_) => false,
+                    UpstreamError::NoResponse(_) if request.is_repeatable() => true,
+                    UpstreamError::NoResponse(_) if request.is_read() => {
+                        return Err(ForwardError::PollInterrupted);
+                    }
+                    UpstreamError::NoResponse(_) => return Err(ForwardError::OutcomeUnknown),
                 }
             }
+        };
+        // A poll can outlast several restarts of every member.
+        if let Waiting::Positioned { deadline, .. } = request.waiting
+            && has_arrived
+            && sent.elapsed() >= RETRY_AFTER
+            && deadline.is_none_or(|deadline| Instant::now() < deadline)
+        {
+            tried.clear();
+            up_count = 0;
         }
+        up_count += usize::from(rank.is_up());
+        tried.push(endpoint);
     }
-    unavailable.ok_or(match candidates.len() {
+    unavailable.map(|response| *response).ok_or(match up_count {
         0 => ForwardError::NoEndpoint,
         count => ForwardError::AllFailed(count),
     })
 }
 
-/// Returns whether to send a request to an endpoint that has failed recently. A write that got no
-/// response there could not be repeated, so it needs a readiness check.
-async fn may_have_returned(
-    proxy: &Arc<Proxy>,
-    endpoint: &Arc<Endpoint>,
-    request: &UpstreamRequest,
-) -> bool {
-    if request.is_repeatable() {
-        return true;
-    }
-    check_readiness(Arc::clone(proxy), Arc::clone(endpoint)).await;
-    !endpoint.is_unready.load(Ordering::Relaxed)
-}
-
-/// Moves the endpoints that cannot serve to the end. Only a write waits for checks, but reads use the
-/// same order, so that a client sees its writes.
-async fn prefer_ready(proxy: &Arc<Proxy>, candidates: &mut [Arc<Endpoint>], is_write: bool) {
-    let is_unready = |endpoint: &Arc<Endpoint>| endpoint.is_unready.load(Ordering::Relaxed);
-    for endpoint in candidates.iter() {
-        if is_unready(endpoint) && endpoint.checked_at.try_lock().is_ok_and(|at| is_due(*at)) {
-            tokio::spawn(check_readiness(Arc::clone(proxy), Arc::clone(endpoint)));
-        }
-    }
-    candidates.sort_by_cached_key(is_unready);
-    if is_write {
-        for endpoint in candidates.iter() {
-            check_readiness(Arc::clone(proxy), Arc::clone(endpoint)).await;
-            if !is_unready(endpoint) {
-                break;
-            }
-        }
-        candidates.sort_by_cached_key(is_unready);
-    }
-}
-
-fn is_due(checked_at: Option<Instant>) -> bool {
-    checked_at.is_none_or(|at| at.elapsed() >= READY_LIFETIME)
-}
-
-/// Updates [`Endpoint::is_unready`], unless it is recent.
-async fn check_readiness(proxy: Arc<Proxy>, endpoint: Arc<Endpoint>) {
-    if endpoint.checked_at.try_lock().is_ok_and(|at| !is_due(*at)) {
-        return;
-    }
-    // A task finishes the check even if the client that waits for it has a shorter timeout.
-    let check = tokio::spawn(async move {
-        let mut checked_at = endpoint.checked_at.lock().await;
-        if !is_due(*checked_at) {
-            return;
-        }
-        let is_ready =
-            timeout(READY_TIMEOUT, query_readiness(&proxy, &endpoint)).await.unwrap_or(false);
-        *checked_at = Some(Instant::now());
-        match (endpoint.is_unready.swap(!is_ready, Ordering::Relaxed), is_ready) {
-            (true, true) => info!(endpoint = %endpoint.url, "endpoint is ready again"),
-            (false, false) => {
-                warn!(endpoint = %endpoint.url, "endpoint is not ready; preferring the others");
-            }
-            _ => {}
-        }
-    });
-    _ = check.await; // fails only at shutdown
-}
-
-/// Returns whether an endpoint can serve. One without the route, such as older etcd, counts as ready.
-async fn query_readiness(proxy: &Proxy, endpoint: &Arc<Endpoint>) -> bool {
-    let request = UpstreamRequest {
-        method: Method::GET,
-        target: Uri::from_static(READY_PATH),
-        headers: HeaderMap::new(),
-        body: Bytes::new(),
-    };
-    match upstream::send(endpoint, &request, proxy, &proxy.endpoints_tls).await {
-        Ok(UpstreamResponse { head, body }) => {
-            _ = body.read_all(READY_BYTES_MAX).await; // makes the connection reusable
-            !head.status.is_server_error()
-        }
-        Err(error) => {
-            record_failure(proxy, endpoint, &error);
-            false
-        }
-    }
-}
-
 fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &UpstreamError) {
     proxy.metrics.failures.inc();
-    if proxy.director.mark_down(endpoint, Instant::now()) {
-        warn!(endpoint = %endpoint.url, %error, "endpoint failed; taking it out of rotation");
+    let wait = proxy.settings.proxy_failure_wait;
+    if endpoint.record_failure(wait) && !wait.is_zero() {
+        warn!(endpoint = endpoint.name, %error, "an endpoint has failed a request; preferring the others");
     } else {
-        debug!(endpoint = %endpoint.url, %error, "endpoint failed again");
+        debug!(endpoint = endpoint.name, %error, "an endpoint has failed a request");
     }
 }

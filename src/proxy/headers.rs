@@ -1,147 +1,143 @@
 //! Selects the request and response headers that the proxy forwards: all except hop-by-hop headers.
-//!
-//! Also converts between the header types of actix (the server) and hyper (the client).
 
-use std::net::IpAddr;
+use std::io::Write as _;
 
-use actix_http::header as server;
-use hyper::header::{self as hyper_header, HeaderMap, HeaderName, HeaderValue};
+use actix_http::{
+    RequestHead,
+    header::{self, HeaderMap, HeaderValue},
+};
+use smallvec::SmallVec;
 
-/// Headers that apply to a single connection.
-const HOP_BY_HOP: [&str; 10] = [
-    "connection",
-    "keep-alive",
-    "proxy-authenticate",
-    "proxy-authorization",
-    "proxy-connection",
-    "te",
-    "trailer",
-    "trailers",
-    "transfer-encoding",
-    "upgrade",
-];
-
-/// Whether a header is hop-by-hop. `connection` holds the values of the message's `Connection`
-/// header, which can list additional hop-by-hop headers.
-fn is_hop_by_hop<'a>(name: &str, mut connection: impl Iterator<Item = &'a str>) -> bool {
-    HOP_BY_HOP.contains(&name)
-        || connection.any(|value| value.split(',').any(|it| it.trim().eq_ignore_ascii_case(name)))
-}
-
-/// Converts a client's request headers for an endpoint. Appends the `client` address to
-/// `X-Forwarded-For`.
-pub fn to_endpoint(headers: &server::HeaderMap, client: Option<IpAddr>) -> HeaderMap {
-    /// Headers that the proxy sets itself.
-    const REPLACED: [&str; 4] = ["host", "content-length", "expect", "x-forwarded-for"];
-    let values = |name: &str| -> Vec<String> {
-        let values = headers.get_all(name).filter_map(|value| value.to_str().ok());
-        values.map(str::to_owned).collect()
+/// Whether a header applies to a single connection, or describes the framing of the body.
+/// `connection` has the values of the message's `Connection` header, which can name more of them.
+fn is_hop_by_hop(name: &str, connection: &[HeaderValue]) -> bool {
+    let is_listed = |value: &HeaderValue| {
+        let mut names = value.as_bytes().split(|byte| *byte == b',');
+        names.any(|listed| listed.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
     };
-    let connection = values("connection");
-    let mut forwarded = HeaderMap::new();
+    matches!(
+        name,
+        "connection"
+            | "content-length"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "proxy-connection"
+            | "te"
+            | "trailer"
+            | "trailers"
+            | "transfer-encoding"
+            | "upgrade"
+    ) || connection.iter().any(is_listed)
+}
+
+/// Whether a request header can change a member's response to a poll. A shared poll carries no others.
+fn affects_poll(name: &str, has_origin: bool) -> bool {
+    match name {
+        "authorization"
+        | "grpc-metadata-token"
+        | "grpc-metadata-hasleader"
+        | "cookie"
+        | "if-match"
+        | "if-none-match"
+        | "content-range"
+        | "x-forwarded-prefix"
+        | "origin"
+        | "sec-fetch-site"
+        | "sec-fetch-mode"
+        | "x-requested-with" => true,
+        "x-forwarded-host" | "forwarded" => has_origin,
+        _ => false,
+    }
+}
+
+/// Appends the header lines of a client's request for an endpoint, except `Host`, `Via` and
+/// `Content-Length`. Those that affect a poll come first, in a fixed order. Returns the length of
+/// `text` at their end.
+pub fn encode(head: &RequestHead, text: &mut Vec<u8>) -> usize {
+    let headers = &head.headers;
+    let connection = headers.get_all(header::CONNECTION).as_slice();
+    let has_origin = headers.contains_key(header::ORIGIN);
+    let mut lines = SmallVec::<_, 16>::new();
     for (name, value) in headers {
-        let name = name.as_str();
-        if REPLACED.contains(&name) || is_hop_by_hop(name, connection.iter().map(String::as_str)) {
-            continue;
+        let name = match name.as_str() {
+            // Members compare the origin of a web page with the host that the browser addressed.
+            "host" if !headers.contains_key(header::X_FORWARDED_HOST) => "x-forwarded-host",
+            "host" | "expect" | "x-forwarded-for" => continue,
+            name if is_hop_by_hop(name, connection) => continue,
+            name => name,
+        };
+        lines.push((!affects_poll(name, has_origin), name, value.as_bytes()));
+    }
+    lines.sort_by_key(|&(is_other, name, _)| (is_other, name));
+    let mut end = text.len();
+    for (is_other, name, value) in lines {
+        for part in [name.as_bytes(), b": ", value, b"\r\n"] {
+            text.extend_from_slice(part);
         }
-        let name = HeaderName::from_bytes(name.as_bytes());
-        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value.as_bytes())) {
-            forwarded.append(name, value);
+        if !is_other {
+            end = text.len();
         }
     }
-    // This header tells members that the connection's certificate is not the client's.
-    forwarded.append(hyper_header::VIA, HeaderValue::from_static("1.1 callboard"));
-    // Members compare the origin of a web page with the host that the browser addressed.
-    if let Some(host) = headers.get(server::HOST)
-        && let Ok(host) = HeaderValue::from_bytes(host.as_bytes())
-    {
-        forwarded.entry(HeaderName::from_static("x-forwarded-host")).or_insert(host);
+    if let Some(client) = head.peer_addr {
+        text.extend_from_slice(b"x-forwarded-for: ");
+        for earlier in headers.get_all(header::X_FORWARDED_FOR) {
+            text.extend_from_slice(earlier.as_bytes());
+            text.extend_from_slice(b", ");
+        }
+        _ = write!(text, "{}\r\n", client.ip()); // a vector does not fail
     }
-    let mut clients = values("x-forwarded-for");
-    clients.extend(client.map(|ip| ip.to_string()));
-    if let Ok(value) = HeaderValue::from_str(&clients.join(", "))
-        && !clients.is_empty()
-    {
-        forwarded.insert(HeaderName::from_static("x-forwarded-for"), value);
-    }
-    forwarded
+    end
 }
 
-/// Converts the headers of an endpoint's response for a client. Omits `Content-Length`, which the
-/// body determines.
-pub fn to_client(
-    headers: &HeaderMap,
-) -> impl Iterator<Item = (server::HeaderName, server::HeaderValue)> {
-    let connection =
-        || headers.get_all(hyper_header::CONNECTION).iter().filter_map(|it| it.to_str().ok());
-    headers.iter().filter_map(move |(name, value)| {
-        let name = name.as_str();
-        if name == "content-length" || is_hop_by_hop(name, connection()) {
-            return None;
-        }
-        let name = server::HeaderName::from_bytes(name.as_bytes()).ok()?;
-        Some((name, server::HeaderValue::from_bytes(value.as_bytes()).ok()?))
-    })
-}
-
-/// Parses a numeric response header. Returns `None` if it is missing or invalid.
-pub fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
-    headers.get(name)?.to_str().ok()?.trim().parse().ok()
+/// Removes the headers of an endpoint's response that a client must not get.
+pub fn strip_response(headers: &mut HeaderMap) {
+    let connection: Vec<HeaderValue> = headers.get_all(header::CONNECTION).cloned().collect();
+    headers.retain(|name, _| !is_hop_by_hop(name.as_str(), &connection));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn map(lines: &str) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        for (name, value) in lines.split('|').filter_map(|line| line.split_once(": ")) {
+            headers.append(name.parse().unwrap(), value.parse().unwrap());
+        }
+        headers
+    }
+
+    /// Returns the lines that affect a poll, and the others.
+    fn encoded(lines: &str) -> [String; 2] {
+        let (mut head, mut text) = (RequestHead::default(), Vec::new());
+        head.headers = map(lines);
+        head.peer_addr = Some(([127, 0, 0, 1], 1).into());
+        let end = encode(&head, &mut text);
+        let text = String::from_utf8(text).unwrap();
+        [&text[..end], &text[end..]].map(|part| part.trim_end().replace("\r\n", "|"))
+    }
+
     #[test]
     fn request_headers_exclude_hop_by_hop_headers() {
-        let mut headers = server::HeaderMap::new();
-        for (name, value) in [
-            ("host", "proxy:1"),
-            ("connection", "keep-alive, X-Own"),
-            ("x-own", "1"),
-            ("te", "trailers"),
-            ("content-length", "7"),
-            ("content-type", "text/plain"),
-            ("x-many", "a"),
-            ("x-many", "b"),
-            ("x-forwarded-for", "10.0.0.9"),
-        ] {
-            headers.append(
-                server::HeaderName::from_static(name),
-                server::HeaderValue::from_static(value),
-            );
-        }
-        let forwarded = to_endpoint(&headers, Some(IpAddr::from([127, 0, 0, 1])));
-        let mut lines: Vec<String> =
-            forwarded.iter().map(|(n, v)| format!("{n}={}", v.to_str().unwrap())).collect();
-        lines.sort();
-        assert_eq!(
-            lines,
-            [
-                "content-type=text/plain",
-                "via=1.1 callboard",
-                "x-forwarded-for=10.0.0.9, 127.0.0.1",
-                "x-forwarded-host=proxy:1",
-                "x-many=a",
-                "x-many=b"
-            ]
-        );
+        let lines = "host: proxy:1|connection: keep-alive, X-Own|x-own: 1|te: trailers|\
+            content-length: 7|x-many: b|x-many: a|x-forwarded-for: 10.0.0.9|if-none-match: 2|\
+            authorization: t";
+        let others =
+            "x-forwarded-host: proxy:1|x-many: b|x-many: a|x-forwarded-for: 10.0.0.9, 127.0.0.1";
+        assert_eq!(encoded(lines), ["authorization: t|if-none-match: 2", others]);
+    }
+
+    #[test]
+    fn the_host_affects_only_the_poll_of_a_page() {
+        assert_eq!(encoded("host: a|forwarded: for=1")[0], "");
+        assert_eq!(encoded("host: a|origin: http://a")[0], "origin: http://a|x-forwarded-host: a");
     }
 
     #[test]
     fn response_headers_exclude_hop_by_hop_headers() {
-        let mut headers = HeaderMap::new();
-        for (name, value) in [
-            ("x-etcd-index", "7"),
-            ("content-length", "3"),
-            ("connection", "x-hop"),
-            ("x-hop", "1"),
-        ] {
-            headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
-        }
-        assert_eq!(number(&headers, "x-etcd-index"), Some(7));
-        let names: Vec<String> = to_client(&headers).map(|(name, _)| name.to_string()).collect();
-        assert_eq!(names, ["x-etcd-index"]);
+        let mut headers = map("x-etcd-index: 7|content-length: 3|connection: x-hop|x-hop: 1");
+        strip_response(&mut headers);
+        assert_eq!(headers.keys().collect::<Vec<_>>(), ["x-etcd-index"]);
     }
 }

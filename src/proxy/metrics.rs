@@ -1,6 +1,7 @@
 //! Proxy metrics. Those that also exist in etcd's proxy have the same names.
 
 use actix_http::{Method, StatusCode};
+use callboard_common::metric_names::PROXY_ENDPOINTS;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Registry, TextEncoder};
 
 use crate::metrics::{Adder, ProcessCollector, define_metrics};
@@ -12,12 +13,12 @@ define_metrics! {
         pub failures: IntCounter = add.counter("callboard_proxy_endpoint_failures_total",
             "Requests to which an endpoint did not respond."),
         pub shared_watches: IntGauge = add.gauge("callboard_proxy_shared_watches",
-            "Upstream watches that clients can share."),
+            "Open requests for polls that clients can share."),
         pub shared_clients: IntCounter = add.counter("callboard_proxy_shared_watch_clients_total",
-            "Clients that joined a shared watch."),
-        endpoints: IntGauge = add.gauge("callboard_proxy_endpoints", "Known endpoints."),
+            "Polls of clients that such requests have served."),
+        endpoints: IntGauge = add.gauge(PROXY_ENDPOINTS, "Known endpoints."),
         endpoints_up: IntGauge = add.gauge("callboard_proxy_endpoints_up",
-            "Endpoints that have not failed recently."),
+            "Endpoints that pass their health checks, and have not failed recently."),
         requests: IntCounterVec = add.counters("etcd_proxy_requests_total",
             "Counter requests incoming by method.", &["method"]),
         handled: IntCounterVec = add.counters("etcd_proxy_handled_total",

@@ -1,28 +1,35 @@
-//! Refreshes the endpoint list, which consists of the client URLs of all members.
+//! Maintains the proxy's endpoints: those in its options, and the client URLs of all members.
 //!
-//! A proxy configured with endpoints fetches the list from them (`/v2/members`). A proxy configured
-//! with peer URLs fetches it from those (`/members`) and, like etcd's proxy, saves the returned
-//! peer URLs to a file ([`super::cluster_file`]).
+//! A proxy configured with endpoints fetches the member list from them (`/v2/members`). A proxy
+//! configured with peer URLs fetches it from those (`/members`) and, like etcd's proxy, saves the peer
+//! URLs in a file ([`super::cluster_file`]).
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use hyper::{Method, StatusCode, Uri, header::HeaderMap};
+use actix_http::StatusCode;
+use callboard_common::http1::HttpClient;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use hyper::header::HeaderValue;
 use serde::Deserialize;
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
 use tracing::{debug, info, warn};
 
 use super::{
     Proxy,
+    check::RESPONSE_BYTES_MAX,
+    cluster_choice::{Cluster, Sighting, most_configured},
     cluster_file::ClusterFile,
-    director::Endpoint,
-    upstream::{self, UpstreamRequest},
+    director::MEMBERS_PATH,
+    endpoint::Endpoint,
+    health::{CHECK_INTERVAL, Health},
 };
-use crate::{config::Url, tls::Dialer};
+use crate::tls::{Destination, PeerAddress};
 
-/// Retry interval until the first list has been received.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Maximum size of a member list.
-const LIST_BYTES_MAX: usize = 1 << 20;
+/// How often the results of the first checks are looked at, while requests wait for them.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a member may take to send its list.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -30,12 +37,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub enum MemberSource {
     /// From these endpoints, and later also from those in the list.
-    Endpoints(Vec<Url>),
+    Endpoints(Vec<Destination>),
     /// From the peer ports of members.
     Peers {
-        /// The members' peer URLs, replaced on each refresh.
-        urls: Vec<Url>,
-        /// The file that stores them.
+        /// The configured peer URLs.
+        urls: Vec<String>,
+        /// The file that stores those for the next startup.
         file: ClusterFile,
     },
 }
@@ -58,112 +65,240 @@ enum MembersResponse {
     Named { members: Vec<ListedMember> },
 }
 
-/// Updates the list at the configured interval. Returns after the first update if the interval is
-/// zero.
-pub async fn run(proxy: Arc<Proxy>, mut source: MemberSource) {
-    let interval = proxy.settings.proxy_refresh_interval;
-    let mut has_endpoints = matches!(source, MemberSource::Endpoints(_));
-    loop {
-        if has_endpoints {
-            if interval.is_zero() {
-                return;
+/// Checks the endpoints, and keeps their list and the choice of the cluster up to date. Never returns.
+pub async fn run(proxy: Arc<Proxy>, source: MemberSource) {
+    let mut refresher = Refresher { proxy, monitors: Vec::new(), refreshed: None };
+    match source {
+        MemberSource::Endpoints(_) => refresher.follow_endpoints().await,
+        MemberSource::Peers { urls, file } => refresher.follow_peers(&urls, &file).await,
+    }
+}
+
+struct Refresher {
+    proxy: Arc<Proxy>,
+    /// Each endpoint, and the task that checks it.
+    monitors: Vec<(Arc<Endpoint>, JoinHandle<()>)>,
+    /// When the list of the current cluster was last requested.
+    refreshed: Option<Instant>,
+}
+
+impl Refresher {
+    fn is_due(&self) -> bool {
+        let interval = self.proxy.settings.proxy_refresh_interval;
+        !interval.is_zero() && self.refreshed.is_none_or(|at| at.elapsed() >= interval)
+    }
+
+    /// Returns the endpoints that respond with the ID of the current cluster.
+    fn own_sightings(&self) -> impl Iterator<Item = Sighting> {
+        let director = &self.proxy.director;
+        director.sightings().into_iter().filter(|it| Some(it.cluster) == director.cluster())
+    }
+
+    async fn pause(&self) {
+        let interval = self.proxy.settings.proxy_refresh_interval;
+        sleep(if interval.is_zero() { CHECK_INTERVAL } else { interval.min(CHECK_INTERVAL) }).await;
+    }
+
+    /// Makes the configured and the `advertised` addresses the endpoints. Those that stay keep their
+    /// connections and their state.
+    fn set_endpoints(&mut self, advertised: Vec<Destination>) {
+        let director = &self.proxy.director;
+        let (mut previous, mut has_changed) = (std::mem::take(&mut self.monitors), false);
+        // A configured address may be the near one, or the only one meant for these clients.
+        let configured = director.configured.iter().map(|it| (it.clone(), 0, Health::Ready));
+        for (destination, priority, assumed) in
+            configured.chain(advertised.into_iter().map(|it| (it, 1, Health::Silent)))
+        {
+            let is_same = |(endpoint, _): &(Arc<Endpoint>, _)| endpoint.destination == destination;
+            if let Some(index) = previous.iter().position(is_same) {
+                self.monitors.push(previous.remove(index));
+            } else if !self.monitors.iter().any(is_same) {
+                let endpoint =
+                    Arc::new(Endpoint::new(destination.url(), destination, priority, assumed));
+                let (proxy, checked) = (Arc::clone(&self.proxy), Arc::clone(&endpoint));
+                let task = actix::spawn(async move { proxy.director.monitor(&checked).await });
+                self.monitors.push((endpoint, task));
+                has_changed = true;
             }
-            tokio::time::sleep(interval).await;
         }
-        let endpoints = match &mut source {
-            MemberSource::Endpoints(urls) => from_endpoints(&proxy, urls).await,
-            MemberSource::Peers { urls, file } => from_peers(&proxy, urls, file).await,
+        let endpoints = || self.monitors.iter().map(|(endpoint, _)| endpoint);
+        director.endpoints.replace(endpoints().cloned().collect());
+        for (endpoint, task) in &previous {
+            task.abort();
+            director.retire(endpoint);
+        }
+        if has_changed || !previous.is_empty() {
+            let names: Vec<&str> = endpoints().map(|endpoint| &*endpoint.name).collect();
+            info!(endpoints = names.join(","), "updated the list of endpoints");
+        }
+    }
+
+    async fn follow_endpoints(&mut self) {
+        let proxy = Arc::clone(&self.proxy);
+        let director = &proxy.director;
+        self.set_endpoints(Vec::new());
+        let configured = director.configured.len();
+        // If the options name several clusters, the one that responds first must not win by that.
+        while !has_majority(&director.sightings(), configured)
+            && self.monitors.iter().any(|(it, _)| it.history().checked.is_none())
+        {
+            sleep(STARTUP_INTERVAL).await;
+        }
+        loop {
+            if director.review(&director.sightings(), configured) {
+                self.set_endpoints(Vec::new());
+                self.refreshed = None;
+            }
+            director.started.trigger();
+            if self.is_due() && self.own_sightings().next().is_some() {
+                self.refreshed = Some(Instant::now());
+                if let Some(mut advertised) = self.list_from_endpoints().await {
+                    // Passwords must not take a plaintext route that nobody has configured.
+                    if director.configured.iter().all(|it| it.is_secure) {
+                        advertised.retain(|it| it.is_secure);
+                    }
+                    self.set_endpoints(advertised);
+                }
+            }
+            self.pause().await;
+        }
+    }
+
+    /// Fetches all members' client URLs from the best endpoint that has them.
+    async fn list_from_endpoints(&self) -> Option<Vec<Destination>> {
+        let director = &self.proxy.director;
+        let mut endpoints = director.endpoints.in_turn(0);
+        endpoints.retain(|endpoint| endpoint.rank().health <= Health::Unready);
+        for endpoint in endpoints {
+            let list = async {
+                let mut connection = director.open(&endpoint, None).await.ok()?;
+                let response =
+                    connection.get(&endpoint.host, MEMBERS_PATH, &director.via, RESPONSE_BYTES_MAX);
+                let (head, body) = response.await.ok()?;
+                members(&body).filter(|_| head.status == StatusCode::OK)
+            };
+            match timeout(RESPONSE_TIMEOUT, list).await {
+                Ok(Some(members)) => return Some(client_addresses(&members)),
+                _ => debug!(endpoint = endpoint.name, "cannot fetch the member list"),
+            }
+        }
+        None
+    }
+
+    async fn follow_peers(&mut self, configured: &[String], file: &ClusterFile) {
+        self.proxy.director.started.trigger();
+        let (mut peers, mut has_warned) = (Peers { configured, ..Peers::default() }, false);
+        loop {
+            if self.is_due() || !self.own_sightings().any(|it| it.is_ready) {
+                self.refreshed = Some(Instant::now());
+                self.ask_peers(&mut peers).await;
+                let responded: Vec<String> =
+                    peers.lists_of(&self.proxy).map(|it| it.url.clone()).collect();
+                if !responded.is_empty() {
+                    store_peers(file, responded, &peers.advertised);
+                    has_warned = false;
+                } else if !std::mem::replace(&mut has_warned, true) {
+                    let peer_urls = configured.join(",");
+                    warn!(peer_urls, "cannot fetch the member list from any member; retrying");
+                }
+            } else {
+                peers.review(&self.proxy);
+            }
+            self.pause().await;
+        }
+    }
+
+    /// Fetches the member list from all peers, and updates the cluster and the endpoints.
+    async fn ask_peers(&mut self, peers: &mut Peers<'_>) {
+        let (proxy, configured) = (Arc::clone(&self.proxy), peers.configured);
+        let client = &HttpClient::new(Arc::clone(&proxy.peers_tls), RESPONSE_TIMEOUT);
+        let others = peers.advertised.iter().filter(|url| !configured.contains(url));
+        let fetch = async move |url: String| {
+            let response = client.fetch(&url, "/members", None, RESPONSE_TIMEOUT).await.ok()?;
+            let header = response.headers().get(Cluster::HEADER).map(HeaderValue::as_bytes);
+            let members = members(response.body()).filter(|_| response.status().is_success())?;
+            Some(PeerList { url, cluster: Cluster::from_header(header), members })
         };
-        match endpoints {
-            Some(urls) if proxy.director.replace(&urls) => {
-                let endpoints: Vec<&str> = urls.iter().map(Url::as_str).collect();
-                info!(endpoints = endpoints.join(","), "updated the list of endpoints");
+        let mut pending: FuturesUnordered<_> =
+            configured.iter().chain(others).cloned().map(&fetch).collect();
+        peers.lists.clear();
+        let mut is_updated = false;
+        while let Some(list) = pending.next().await {
+            peers.lists.extend(list);
+            // A frozen peer delays only a decision that depends on it.
+            let is_first = proxy.director.cluster().is_none();
+            if pending.is_empty()
+                || is_first && has_majority(&peers.sightings(&proxy), configured.len())
+            {
+                is_updated &= !peers.review(&proxy);
             }
-            Some(_) => {}
-            None if has_endpoints => {
-                debug!(
-                    "cannot fetch the member list from any endpoint; keeping the current endpoints"
-                );
-            }
-            None => {
-                warn!("cannot fetch the member list from any member; retrying");
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
+            // The members have the same list, unless one lags.
+            let list = peers.lists_of(&proxy).next().filter(|_| !is_updated);
+            if let Some(PeerList { members, .. }) = list {
+                self.set_endpoints(client_addresses(members));
+                peers.advertised = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
+                is_updated = true;
             }
         }
-        has_endpoints = true;
     }
 }
 
-/// Fetches all members' client URLs from the current endpoints, falling back to the configured
-/// ones.
-async fn from_endpoints(proxy: &Proxy, configured: &[Url]) -> Option<Vec<Url>> {
-    let mut endpoints = proxy.director.all();
-    for url in configured {
-        if !endpoints.iter().any(|endpoint| endpoint.url == *url) {
-            endpoints.push(Endpoint::new(url.clone()));
-        }
-    }
-    for endpoint in endpoints {
-        let members =
-            list(proxy, &proxy.endpoints_tls, &endpoint, "/v2/members").await.unwrap_or_default();
-        let urls = supported_urls(members.iter().flat_map(|member| &member.client_urls));
-        if !urls.is_empty() {
-            return Some(urls);
-        }
-    }
-    None
+/// The peer URLs of a proxy, and their latest responses.
+#[derive(Default)]
+struct Peers<'a> {
+    configured: &'a [String],
+    advertised: Vec<String>,
+    lists: Vec<PeerList>,
 }
 
-/// Fetches all members' client URLs from one member's peer port. Updates `peers` and the file.
-async fn from_peers(proxy: &Proxy, peers: &mut Vec<Url>, file: &ClusterFile) -> Option<Vec<Url>> {
-    for peer in peers.clone() {
-        let endpoint = Endpoint::new(peer);
-        let members =
-            list(proxy, &proxy.peers_tls, &endpoint, "/members").await.unwrap_or_default();
-        let urls = supported_urls(members.iter().flat_map(|member| &member.client_urls));
-        let peer_urls = supported_urls(members.iter().flat_map(|member| &member.peer_urls));
-        if urls.is_empty() || peer_urls.is_empty() {
-            continue;
-        }
-        let texts: Vec<String> = peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
-        if peer_urls != *peers || !matches!(file.read(), Ok(Some(stored)) if stored == texts) {
-            match file.write(&texts) {
-                Ok(()) => info!(peer_urls = texts.join(","), "stored the peer URLs"),
-                Err(error) => warn!(%error, "cannot store the peer URLs"),
-            }
-        }
-        *peers = peer_urls;
-        return Some(urls);
-    }
-    None
+struct PeerList {
+    url: String,
+    cluster: Cluster,
+    members: Vec<ListedMember>,
 }
 
-/// Fetches a member list. Returns `None` if no valid response arrives in time.
-async fn list(
-    proxy: &Proxy,
-    dialer: &Dialer,
-    endpoint: &Arc<Endpoint>,
-    path: &'static str,
-) -> Option<Vec<ListedMember>> {
-    let request = UpstreamRequest {
-        method: Method::GET,
-        target: Uri::from_static(path),
-        headers: HeaderMap::new(),
-        body: Bytes::new(),
-    };
-    let response = async {
-        let response = upstream::send(endpoint, &request, proxy, dialer).await.ok()?;
-        if response.head.status != StatusCode::OK {
-            return None;
-        }
-        members(&response.body.read_all(LIST_BYTES_MAX).await.ok()?)
-    };
-    let members = tokio::time::timeout(RESPONSE_TIMEOUT, response).await.ok().flatten();
-    if members.is_none() {
-        debug!(member = %endpoint.url, path, "cannot fetch the member list from a member");
+impl Peers<'_> {
+    /// Returns the responses from the proxy's cluster.
+    fn lists_of(&self, proxy: &Proxy) -> impl Iterator<Item = &PeerList> {
+        let current = proxy.director.cluster();
+        self.lists.iter().filter(move |it| Some(it.cluster) == current)
     }
-    members
+
+    fn sightings(&self, proxy: &Proxy) -> Vec<Sighting> {
+        let mut sightings = proxy.director.sightings();
+        sightings.extend(self.lists.iter().map(|list| Sighting {
+            cluster: list.cluster,
+            // A peer port does not say that. For the proxy's own cluster, its endpoints do.
+            is_ready: Some(list.cluster) != proxy.director.cluster(),
+            is_configured: self.configured.contains(&list.url),
+        }));
+        sightings
+    }
+
+    fn review(&self, proxy: &Proxy) -> bool {
+        proxy.director.review(&self.sightings(proxy), self.configured.len())
+    }
+}
+
+/// Whether most of the `configured` addresses respond with one cluster ID.
+fn has_majority(sightings: &[Sighting], configured: usize) -> bool {
+    most_configured(sightings.iter()).is_some_and(|(_, count)| 2 * count > configured)
+}
+
+/// Stores the peer URLs that have `responded`, and keeps those that are still `advertised`. Any other
+/// could lead the next startup to another cluster.
+fn store_peers(file: &ClusterFile, responded: Vec<String>, advertised: &[String]) {
+    let stored = file.read().ok().flatten().unwrap_or_default();
+    let mut urls = responded;
+    urls.extend(stored.iter().filter(|url| advertised.contains(url)).cloned());
+    urls.sort();
+    urls.dedup();
+    if urls != stored {
+        match file.write(&urls) {
+            Ok(()) => info!(peer_urls = urls.join(","), "stored the peer URLs"),
+            Err(error) => warn!(%error, "cannot store the peer URLs"),
+        }
+    }
 }
 
 /// Parses a member list in either format.
@@ -173,20 +308,10 @@ fn members(bytes: &[u8]) -> Option<Vec<ListedMember>> {
     }
 }
 
-/// Parses URLs, sorts them and removes duplicates. Omits invalid URLs and Unix sockets, which the
-/// proxy cannot use.
-fn supported_urls<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<Url> {
-    let parse = |text: &String| match Url::parse(text.trim_end_matches('/')) {
-        Ok(url) if !url.scheme().is_unix() => Some(url),
-        _ => {
-            debug!(url = text, "ignoring a URL that the proxy does not support");
-            None
-        }
-    };
-    let mut urls: Vec<Url> = texts.filter_map(parse).collect();
-    urls.sort();
-    urls.dedup();
-    urls
+/// Returns the members' client URLs, except invalid ones and Unix sockets.
+fn client_addresses(members: &[ListedMember]) -> Vec<Destination> {
+    let urls = members.iter().flat_map(|member| &member.client_urls);
+    urls.filter_map(|url| PeerAddress::parse(url)?.into_tcp()).collect()
 }
 
 #[cfg(test)]
@@ -202,10 +327,10 @@ mod tests {
             "clientURLs":["http://a:2379/","unix://a","https://a:4001"]},{"id":"2","peerURLs":["http://b:2380"]}]}"#;
         for text in [&bare[..], &named[..]] {
             let members = members(text).unwrap();
-            let clients = supported_urls(members.iter().flat_map(|m| &m.client_urls));
-            let clients: Vec<&str> = clients.iter().map(Url::as_str).collect();
+            let clients: Vec<String> =
+                client_addresses(&members).iter().map(Destination::url).collect();
             assert_eq!(clients, ["http://a:2379", "https://a:4001"]);
-            assert_eq!(supported_urls(members.iter().flat_map(|m| &m.peer_urls)).len(), 2);
+            assert_eq!(members.iter().flat_map(|member| &member.peer_urls).count(), 2);
         }
         for text in [&b""[..], b"{}", b"[1]", b"404 page not found\n"] {
             assert!(members(text).is_none());

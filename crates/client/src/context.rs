@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::quoting::shell_quoted;
+use callboard_common::{dial::split_endpoints, quoting::shell_quoted};
 use tokio::time::sleep;
 
 use crate::{
@@ -23,7 +23,6 @@ use crate::{
         api::Rpc,
         client::{Client, Credentials},
         discovery,
-        endpoints::split_endpoints,
         server_error::ServerErrorKind,
     },
     settings::{self, DEFAULT_ENDPOINT, Environment, GlobalArgs, Program},

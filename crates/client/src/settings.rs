@@ -96,7 +96,7 @@ pub struct GlobalArgs {
     /// How long to wait for a response [default: 5s]
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration)]
     pub command_timeout: Option<Duration>,
-    /// How long to wait for a connection
+    /// How long to wait for a connection, after the name lookup
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration, default_value = "2s")]
     pub dial_timeout: Duration,
     /// Send a keepalive ping after this much idle time

@@ -13,6 +13,9 @@ pub const TOP_AGENT: &str = "callboard-top";
 /// The agent of `callboard register`. It watches its key only to restore it, so it is not listed
 /// either.
 pub const REGISTER_AGENT: &str = "callboard-register";
+/// The agent with which `callboard proxy` sends one poll for several clients. A member cannot tell
+/// which of them have been sent a change.
+pub const SHARED_POLL_AGENT: &str = "callboard-proxy-shared";
 /// The metadata of a command's streams that has a random number for its process.
 pub const PROCESS_METADATA: &str = "callboard-process";
 /// The metadata of an error that explains a denial to a command.

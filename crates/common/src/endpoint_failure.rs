@@ -3,7 +3,10 @@
 
 use std::{fmt::Display, io};
 
-use crate::tls::{self, TlsFailure};
+use crate::{
+    dial::LookupError,
+    tls::{self, TlsFailure},
+};
 
 /// The failure of a request to one endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, thiserror::Error)]
@@ -18,6 +21,8 @@ pub struct EndpointFailure {
 pub enum EndpointFailureKind {
     /// The host name cannot be resolved.
     UnknownHost,
+    /// The name lookup has outlasted the request.
+    SlowLookup,
     /// The host is up, and nothing listens on the port.
     Refused,
     /// There is no route to the host, or connecting has timed out.
@@ -53,6 +58,7 @@ impl EndpointFailureKind {
     /// Classifies an error of a connection or its TLS handshake.
     pub fn of_io(error: &io::Error) -> EndpointFailureKind {
         use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+        let is_lookup_error = <dyn std::error::Error + Send + Sync>::is::<LookupError>;
         if tls::is_plain_text(error) {
             return Self::ServerIsPlaintext;
         }
@@ -62,8 +68,7 @@ impl EndpointFailureKind {
         match error.kind() {
             ConnectionRefused => Self::Refused,
             HostUnreachable | NetworkUnreachable | TimedOut => Self::Unreachable,
-            // The standard library gives the errors of `getaddrinfo` no kind.
-            _ if error.to_string().starts_with("failed to lookup address") => Self::UnknownHost,
+            _ if error.get_ref().is_some_and(is_lookup_error) => Self::UnknownHost,
             _ => Self::Other,
         }
     }

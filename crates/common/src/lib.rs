@@ -6,6 +6,7 @@ pub mod capacity;
 pub mod client_options;
 pub mod cluster;
 pub mod diagnostics;
+pub mod dial;
 pub mod dns;
 pub mod endpoint_failure;
 pub mod error_messages;

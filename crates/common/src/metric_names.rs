@@ -88,6 +88,7 @@ pub const PROCESS_MAX_FDS: &str = "process_max_fds";
 pub const PROCESS_OPEN_FDS: &str = "process_open_fds";
 pub const PROCESS_RESIDENT_MEMORY_BYTES: &str = "process_resident_memory_bytes";
 pub const PROCESS_START_TIME_SECONDS: &str = "process_start_time_seconds";
+pub const PROXY_ENDPOINTS: &str = "callboard_proxy_endpoints";
 pub const REJOIN_STEPS_TOTAL: &str = "callboard_rejoin_steps_total";
 pub const REPLICA_DATA_AGE_SECONDS: &str = "callboard_replica_data_age_seconds";
 pub const REPLICA_LAG_SECONDS: &str = "callboard_replica_lag_seconds";

@@ -28,11 +28,12 @@ use callboard_client::{
     error::{CommandError, ExitStatus},
     input::variables::option_value,
     local_data::LocalData,
-    rpc::endpoints::split_endpoints,
     saved_contexts,
     settings::{self, GivenOptions, GlobalArgs, Program},
 };
-use callboard_common::{error_messages::DEADLINE_EXCEEDED, go_values::unquoted};
+use callboard_common::{
+    dial::split_endpoints, error_messages::DEADLINE_EXCEEDED, go_values::unquoted,
+};
 use clap::{CommandFactory as _, Parser, error::ErrorKind};
 
 use self::commands::{

@@ -3,12 +3,15 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    io::{self, ErrorKind},
+    io::ErrorKind,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use bytes::Bytes;
-use callboard_common::http1::{Connection, upgraded_stream};
+use callboard_common::{
+    dial::LOOKUP_TIMEOUT,
+    http1::{Connection, upgraded_stream},
+};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::{HeaderMap, Request, StatusCode, header};
 use tokio::{sync::mpsc, time::timeout};
@@ -22,7 +25,7 @@ use crate::{
         HelloError,
         hello::{NAME, PROOF, RECORDED, REVERSE_STREAM_PATH, STREAM_PATH, UPGRADE},
         introduction::Introduction,
-        timeouts::{CONNECT_TIMEOUT, LOOKUP_TIMEOUT},
+        timeouts::CONNECT_TIMEOUT,
     },
 };
 
@@ -81,7 +84,7 @@ pub async fn dial(
     let address = PeerAddress::parse(url).ok_or_else(|| {
         unreachable("expected http://host:port, https://host:port or unix://path")
     })?;
-    let io = connect(dialer, &address).await.map_err(|error| {
+    let io = dialer.dial(&address, CONNECT_TIMEOUT).await.map_err(|error| {
         if is_plain_text(&error) {
             return unreachable("the peer uses plain HTTP, not TLS");
         }
@@ -94,15 +97,6 @@ pub async fn dial(
     let limit = if io.is_secure() { CONNECT_TIMEOUT + LOOKUP_TIMEOUT } else { CONNECT_TIMEOUT };
     let attempt = timeout(limit, upgrade(io, (to, url), &address, direction, published));
     attempt.await.map_err(|_| unreachable("connection timed out"))?
-}
-
-/// Opens a connection to a peer port.
-pub(super) async fn connect(dialer: &Dialer, address: &PeerAddress) -> io::Result<MaybeTlsStream> {
-    let timed_out = |text| io::Error::new(ErrorKind::TimedOut, text);
-    let resolved = timeout(LOOKUP_TIMEOUT, address.resolve()).await;
-    let resolved = resolved.map_err(|_| timed_out("the name lookup timed out"))??;
-    let io = timeout(CONNECT_TIMEOUT, dialer.dial_resolved(address, resolved)).await;
-    io.map_err(|_| timed_out("connection timed out"))?
 }
 
 /// Performs the HTTP handshake on an open connection.

@@ -28,7 +28,7 @@ use hyper::{
 use raft::eraftpb::Message;
 use tokio::{sync::oneshot, task, time};
 
-use super::{UploadOutcome, dial::connect};
+use super::UploadOutcome;
 use crate::{
     published::SnapshotProgress,
     storage::{
@@ -42,6 +42,7 @@ use crate::{
         snapshot_chunk::{
             CHUNK_BYTES_MAX, HEAD_BYTES, HEAD_CRC, LEN, OFFSET, PATH, encode_chunk, encode_end,
         },
+        timeouts::CONNECT_TIMEOUT,
     },
 };
 
@@ -383,7 +384,7 @@ impl Attempt<'_> {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, SendError> {
-        let stream = connect(&self.deps.dialer, &self.address()?).await?;
+        let stream = self.deps.dialer.dial(&self.address()?, CONNECT_TIMEOUT).await?;
         let mut connection = Connection::open(stream).await?;
         let response = connection.send(request).await?;
         connection.detach(); // the body of the response may still be in flight

@@ -182,7 +182,7 @@ options! {
         pub advertise_client_urls: Vec<Url> = setting("advertise-client-urls", Kind::Urls, "http://localhost:2379",
             "Client URLs to advertise. Clients receive them in the member list.");
         setting("initial-cluster", Kind::Members, "",
-            "Members of a new cluster, such as n1=http://a:2380,n2=http://b:2380. Repeat a name to give it several URLs. Defaults to this member alone. Ignored once the member has data.").cluster_wide().for_proxy().for_bootstrap();
+            "Members of a new cluster, such as n1=http://a:2380,n2=http://b:2380. Repeat a name to give it several URLs. Defaults to this member alone. Ignored once the member has data.").cluster_wide().for_bootstrap();
         pub initial_cluster_state: ClusterState = setting("initial-cluster-state", Kind::Choice(&["new", "existing"]), "new",
             "Whether to bootstrap a new cluster or join an existing one. Ignored once the member has data.").for_bootstrap();
         pub initial_cluster_token: String = setting("initial-cluster-token", Kind::Text, "etcd-cluster",
@@ -426,7 +426,7 @@ options! {
         setting("discovery-proxy", Kind::Text, "",
             "HTTP proxy for requests to the discovery server, such as http://host:port.");
         setting("discovery-srv", Kind::Text, "",
-            "DNS domain whose SRV records (_etcd-server._tcp) list the members. Ignored once the member has data.").cluster_wide().for_proxy();
+            "DNS domain whose SRV records (_etcd-server._tcp) list the members. Ignored once the member has data.").cluster_wide();
         setting("discovery-srv-name", Kind::Text, "",
             "Suffix of the SRV service name: x selects _etcd-server-x._tcp.").cluster_wide();
         setting("discovery-token", Kind::Text, "",
@@ -445,11 +445,11 @@ options! {
         setting("discovery-user", Kind::Text, "", "User name for v3 discovery servers.").not_yet(AUTH);
         setting("discovery-password", Kind::Text, "", "Password for discovery-user.").not_yet(AUTH);
         pub proxy: ProxyMode = setting("proxy", Kind::Choice(&["off", "readonly", "on"]), "off",
-            "Run as a proxy for the members in initial-cluster instead of as a member. readonly forwards only GET requests.").for_proxy();
+            "Run as a proxy instead of as a member. It finds the members through initial-cluster or discovery. readonly forwards only GET requests.").for_proxy();
         pub proxy_failure_wait: Duration = setting("proxy-failure-wait", NUMBER, "5000",
-            "How long a proxy avoids a failed endpoint, in milliseconds.").unit(Milliseconds);
+            "How long a proxy prefers the other endpoints to one that has failed a request, in milliseconds.").unit(Milliseconds);
         pub proxy_refresh_interval: Duration = setting("proxy-refresh-interval", NUMBER, "30000",
-            "Interval at which a proxy refreshes the member list, in milliseconds. With 0, the list is read only at startup.").unit(Milliseconds);
+            "Interval at which a proxy refreshes the member list, in milliseconds. With 0, it keeps the endpoints with which it has started.").unit(Milliseconds);
         pub proxy_dial_timeout: Duration = setting("proxy-dial-timeout", NUMBER, "1000",
             "Timeout for a proxy to connect to an endpoint, in milliseconds. 0 disables it.").unit(Milliseconds);
         pub proxy_write_timeout: Duration = setting("proxy-write-timeout", NUMBER, "5000",

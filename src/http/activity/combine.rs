@@ -29,6 +29,9 @@ const INCOMPLETE: &str = "it has had too many different long polls to remember t
 const SHARED_IDENTITY: &str = "long-poll clients with the same user, address, agent and keys move \
     between members, so one can hide another; make the proxy set X-Forwarded-For, or give each \
     program its own User-Agent";
+const SHARED_POLLS: &str = "`callboard proxy` has sent it one poll for several clients, which it \
+    cannot tell apart; give each client a name with the parameter watcher, or connect them through \
+    `callboard gateway`";
 
 /// Adds up each client's load on all members, and returns one page.
 pub fn clients(parts: Parts<Vec<ClientLoad>>, query: &ClientsQuery) -> ClientsReport {
@@ -91,6 +94,10 @@ pub fn watchers(
         }
         if part.is_incomplete {
             let (member, error) = (member.name.clone(), INCOMPLETE.to_owned());
+            report.unavailable.push(Unavailable { member, error });
+        }
+        if needs_certainty && part.has_shared_polls {
+            let (member, error) = (member.name.clone(), SHARED_POLLS.to_owned());
             report.unavailable.push(Unavailable { member, error });
         }
         if needs_certainty && part.restart_seconds_left > 0 {

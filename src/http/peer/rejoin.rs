@@ -163,8 +163,7 @@ impl RejoinHandler {
     /// Returns the process without usable data that responds at a member's peer URLs, if any.
     async fn process_at(&self, id: MemberId) -> Option<Busy> {
         let urls = self.api.published.state.load().membership().member(id)?.peer_urls.clone();
-        let client = HttpClient::new(Arc::clone(&self.api.peer_dialer), CONNECT_TIMEOUT)
-            .with_untimed_lookup();
+        let client = HttpClient::new(Arc::clone(&self.api.peer_dialer), CONNECT_TIMEOUT);
         let probe = async |url: &String| {
             let address = PeerAddress::parse(url)?;
             let response = timeout(PROBE_TIMEOUT, client.get(&address, REPORT_PATH)).await;

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::{dial::LOOKUP_TIMEOUT, tls::HEALTH_CHECK_PROTOCOL};
 use futures_util::FutureExt as _;
 use rustix::net::{RecvFlags, recv};
 use rustls::{ServerConfig, server::Acceptor};
@@ -21,12 +22,9 @@ use tokio::{
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
 use super::handshake_queue::Turn;
-use crate::{
-    tls::{
-        MaybeTlsStream, ReloadingConfig, TrackedTlsStream, handshake_failure, identity_of,
-        is_valid_for_address,
-    },
-    wire::timeouts::LOOKUP_TIMEOUT,
+use crate::tls::{
+    MaybeTlsStream, ReloadingConfig, TrackedTlsStream, handshake_failure, identity_of,
+    is_valid_for_address,
 };
 
 /// How long a TLS handshake may take.
@@ -84,7 +82,8 @@ pub enum SourceCheck {
 /// Why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
-    /// The connection closed or timed out before the first byte, as with a port probe.
+    /// The connection closed or timed out before the first byte, as with a port probe, or it was a
+    /// gateway's health check, which has no certificate.
     #[error("the client sent no data")]
     Silent,
     /// The TLS handshake failed.
@@ -286,6 +285,8 @@ async fn handshake<S: Socket>(
             return Err(fail_handshake(acceptor.take_io(), error).await);
         }
     };
+    let is_health_check =
+        hello.client_hello().alpn().is_some_and(|mut it| it.any(|it| it == HEALTH_CHECK_PROTOCOL));
     let time_left = deadline.duration_since(Instant::now());
     let mut turn = match turn {
         Some(turn) => turn,
@@ -304,9 +305,20 @@ async fn handshake<S: Socket>(
     };
     match tokio::join!(timeout(time_left, rest), turn.end()).0 {
         Ok(Ok(stream)) => Ok(stream),
+        Ok(Err((error, socket))) if is_health_check && is_expected_of_check(&error) => {
+            Box::pin(close(socket)).await;
+            Err(AcceptError::Silent)
+        }
         Ok(Err((error, socket))) => Err(fail_handshake(Some(socket), error).await),
         Err(_) => Err(AcceptError::Slow),
     }
+}
+
+/// Whether a handshake has failed only because its client offers neither a certificate nor HTTP/2.
+fn is_expected_of_check(error: &io::Error) -> bool {
+    use rustls::Error::{NoApplicationProtocol, NoCertificatesPresented};
+    let error = error.get_ref().and_then(|error| error.downcast_ref());
+    matches!(error, Some(NoCertificatesPresented | NoApplicationProtocol))
 }
 
 async fn fail_handshake<S: Socket>(socket: Option<S>, error: io::Error) -> AcceptError {

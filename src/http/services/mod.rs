@@ -1,7 +1,7 @@
 //! `GET /services` and `GET /services/NAME`: the registered instances that the caller may read,
 //! optionally as a long poll. See docs/service-reference.md for the reference.
 
-mod query;
+pub(crate) mod query;
 mod render;
 mod view;
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::activity::{ClientName, WatcherState, WatcherStatus};
+use callboard_common::activity::{ClientName, SHARED_POLL_AGENT, WatcherState, WatcherStatus};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -80,6 +80,9 @@ pub struct MemberWatchers {
     pub is_incomplete: bool,
     /// The time for which watchers from before the member's restart may still be missing.
     pub restart_seconds_left: u64,
+    /// Whether a proxy has sent one of the polls for several clients. Only the first page says so.
+    #[serde(default)] // 0.10.0 does not send it
+    pub has_shared_polls: bool,
     /// The long polls, by fingerprint.
     pub polls: BTreeMap<u64, Polls>,
     /// The process of each open watch that names one.
@@ -183,6 +186,9 @@ pub fn report(
             continue;
         }
         report.total += 1;
+        // A deployment skips all pages, because it needs only the named watchers, which never share.
+        report.has_shared_polls |=
+            query.after.is_none() && watcher.client.agent == SHARED_POLL_AGENT.as_bytes();
         report.processes.extend(watcher.process.filter(|_| ended.is_none()));
         report.behind += usize::from(is_behind);
         let (id, fingerprint) = (watcher.id, watcher.fingerprint);

@@ -102,6 +102,26 @@ pub async fn resolve_with(
     }))
 }
 
+/// Returns the peer URLs of the cluster's members, for a proxy. It does not register.
+pub async fn peer_urls(config: &Config) -> Result<Vec<Url>, BootstrapError> {
+    let members = match &config.discovery {
+        Discovery::Off => config.initial_cluster.clone(),
+        Discovery::Srv { domain, service_name } => {
+            from_dns(&system_resolver()?, domain, service_name, &config.name, &[]).await?
+        }
+        Discovery::Url { url, proxy, .. } => {
+            let token = v2_discovery::Token::new(url, proxy.clone());
+            entries_to_members(&token.wait_until_complete(None).await?, url)?
+        }
+        Discovery::Token { token: name, endpoints, tls, dial_timeout, request_timeout } => {
+            let client = HttpClient::new(Dialer::new(TlsConfig::clone(tls), None)?, *dial_timeout);
+            let token = v3_discovery::Token::new(client, *request_timeout, endpoints, name);
+            entries_to_members(&token.wait_until_complete(token.size().await?, None).await?, name)?
+        }
+    };
+    Ok(members.into_iter().flat_map(|member| member.peer_urls).collect())
+}
+
 /// Returns this member as its name, peer URLs and cluster token describe it.
 pub fn configured_member(config: &Config) -> Member {
     let urls = config.initial_advertise_peer_urls.iter();

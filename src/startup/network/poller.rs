@@ -27,7 +27,7 @@ impl<A: 'static> Poller<A> {
     /// Creates a poller that connects with the peer certificates of `dialer`.
     pub fn new(dialer: Arc<Dialer>) -> Poller<A> {
         Poller {
-            client: Rc::new(HttpClient::new(dialer, CONNECT_TIMEOUT).with_untimed_lookup()),
+            client: Rc::new(HttpClient::new(dialer, CONNECT_TIMEOUT)),
             results: BTreeMap::new(),
             in_flight: BTreeSet::new(),
             queries: FuturesUnordered::new(),

@@ -76,8 +76,20 @@ impl Token {
         if !may_rejoin || registered.entries.len() < registered.size {
             self.register(own, entry).await?;
         }
+        self.wait_until_complete(Some(&own_key)).await
+    }
+
+    /// Waits until all members have registered, and returns their values in registration order. Fails
+    /// if there is an `own_key` that is not among them.
+    pub(super) async fn wait_until_complete(
+        &self,
+        own_key: Option<&str>,
+    ) -> Result<Vec<String>, BootstrapError> {
         loop {
-            let registrations = self.check_not_full(&own_key, self.list().await?)?;
+            let mut registrations = self.list().await?;
+            if let Some(own_key) = own_key {
+                registrations = self.check_not_full(own_key, registrations)?;
+            }
             if registrations.entries.len() >= registrations.size {
                 return Ok(registrations.entries.into_iter().map(|(_, value)| value).collect());
             }

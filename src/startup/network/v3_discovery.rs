@@ -49,11 +49,20 @@ impl Token {
     ) -> Result<Vec<String>, BootstrapError> {
         let size = self.size().await?;
         let own_key = self.key(&format!("members/{member_id:x}"));
-        self.list(size, &own_key).await?;
+        self.list(size, Some(&own_key)).await?;
         self.register(member_id, &own_key, entry).await?;
+        self.wait_until_complete(size, Some(&own_key)).await
+    }
+
+    /// Waits until `size` members have registered, and returns their entries in registration order.
+    pub(super) async fn wait_until_complete(
+        &self,
+        size: usize,
+        own_key: Option<&str>,
+    ) -> Result<Vec<String>, BootstrapError> {
         let mut logged = usize::MAX;
         loop {
-            let entries = self.list(size, &own_key).await?;
+            let entries = self.list(size, own_key).await?;
             if entries.len() >= size {
                 return Ok(entries);
             }
@@ -69,7 +78,7 @@ impl Token {
         }
     }
 
-    async fn size(&self) -> Result<usize, BootstrapError> {
+    pub(super) async fn size(&self) -> Result<usize, BootstrapError> {
         let size_error = |reason| BootstrapError::Size { token: self.name.clone(), reason };
         let key = BASE64.encode(self.key("_config/size"));
         let response = self.post("/v3/kv/range", &json!({ "key": key })).await?;
@@ -83,13 +92,17 @@ impl Token {
     }
 
     /// Returns the entries of the first `size` registered members. Fails if the cluster is full and
-    /// does not include this member.
-    async fn list(&self, size: usize, own_key: &str) -> Result<Vec<String>, BootstrapError> {
+    /// there is an `own_key` that is not among them.
+    async fn list(
+        &self,
+        size: usize,
+        own_key: Option<&str>,
+    ) -> Result<Vec<String>, BootstrapError> {
         let (from, to) = (self.key("members/"), self.key("members0")); // '0' follows '/' in ASCII
         let range = json!({ "key": BASE64.encode(from), "range_end": BASE64.encode(to) });
         let response = self.post("/v3/kv/range", &range).await?;
         let entries = entries(&response, size);
-        let has_own = entries.iter().any(|(_, key, _)| key == own_key);
+        let has_own = own_key.is_none_or(|own| entries.iter().any(|(_, key, _)| key == own));
         let entries: Vec<String> = entries.into_iter().map(|(_, _, value)| value).collect();
         if entries.len() >= size && !has_own {
             return Err(BootstrapError::Full { token: self.name.clone(), entries });

@@ -1,9 +1,9 @@
-//! A fake HTTP endpoint: the test receives each request and decides what to respond, and when. Each
-//! connection carries one request.
+//! A fake HTTP endpoint: the test receives each request and decides what to respond, and when. A
+//! connection ends with the first request that the test receives.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 
 use crate::http::TIMEOUT;
@@ -24,16 +24,29 @@ impl Default for FakeEndpoint {
 impl FakeEndpoint {
     /// Listens on a loopback port until the test process exits.
     pub fn new() -> FakeEndpoint {
+        FakeEndpoint::intercepting(|_| None)
+    }
+
+    /// Like [`new`](Self::new). The test does not receive the requests for which `respond` returns the
+    /// text of a response.
+    pub fn intercepting(
+        respond: impl Fn(&ReceivedRequest) -> Option<String> + Send + Sync + 'static,
+    ) -> FakeEndpoint {
+        let respond = Arc::new(respond);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listener.local_addr().unwrap();
         let (sender, requests) = mpsc::channel();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let sender = sender.clone();
+                let (sender, respond) = (sender.clone(), Arc::clone(&respond));
                 thread::spawn(move || {
-                    if let Ok(request) = ReceivedRequest::read(stream) {
-                        _ = sender.send(request); // fails when the test is over
+                    let mut request = ReceivedRequest::read(stream)?;
+                    while let Some(response) = respond(&request) {
+                        request.stream.write_all(response.as_bytes())?;
+                        request = ReceivedRequest::read(request.stream)?;
                     }
+                    _ = sender.send(request); // fails when the test is over
+                    io::Result::Ok(())
                 });
             }
         });

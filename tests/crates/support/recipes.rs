@@ -1,5 +1,9 @@
 //! The configurations that the manual gives for other programs.
 
+/// The configurations for a proxy in front of the members.
+pub const NGINX_PROXY: &str = include_str!("../../../examples/proxies/nginx.conf");
+pub const HAPROXY_PROXY: &str = include_str!("../../../examples/proxies/haproxy.cfg");
+
 /// Returns the contents of the first code block in the guides that contains `text`, so that the
 /// tests run the documented configurations.
 pub fn documented(text: &str) -> String {
@@ -7,7 +11,6 @@ pub fn documented(text: &str) -> String {
         include_str!("../../../docs/service-discovery.md"),
         include_str!("../../../docs/dns.md"),
         include_str!("../../../docs/load-balancers.md"),
-        include_str!("../../../docs/proxy.md"),
         include_str!("../../../docs/plain-http.md"),
         include_str!("../../../docs/watch-keys.md"),
     ];

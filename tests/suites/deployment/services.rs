@@ -16,7 +16,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use test_support::{
     clock::now,
     http::{Client, Request},
-    recipes::{documented, nginx_configuration},
+    recipes::{NGINX_PROXY, documented, nginx_configuration},
 };
 
 use crate::{
@@ -52,8 +52,8 @@ pub fn proxy_client() -> Client {
 }
 
 /// Returns a recipe of the manual with replacements, each of which must apply.
-fn recipe(containing: &str, replacements: &[(&str, &str)]) -> String {
-    replacements.iter().fold(documented(containing), |text, (from, to)| {
+fn recipe(text: &str, replacements: &[(&str, &str)]) -> String {
+    replacements.iter().fold(text.to_owned(), |text, (from, to)| {
         assert!(text.contains(from), "no {from:?} in {text}");
         text.replace(from, to)
     })
@@ -73,12 +73,12 @@ fn start_instance(index: usize) -> Daemon {
     let server = nginx(&name, &format!("server {{ listen {ip}:8080; return 200 {ip}; }}"));
     let script = if index < 2 {
         let replacements = [("10.0.0.5", ip), ("127.0.0.1", ip), ("./server", &*server)];
-        format!("{AS_APP}; exec {}", recipe("--shutdown-delay 5s", &replacements))
+        format!("{AS_APP}; exec {}", recipe(&documented("--shutdown-delay 5s"), &replacements))
     } else {
         let key = format!("services/web/{name}");
         let replacements =
             [("10.0.0.5", ip), ("services/web/a", &*key), ("curl", "curl -u app:pass")];
-        format!("{server} &\n{}", recipe("web/a?ttl=10", &replacements))
+        format!("{server} &\n{}", recipe(&documented("web/a?ttl=10"), &replacements))
     };
     Daemon::start(&name, &script)
 }
@@ -88,13 +88,13 @@ impl Services {
         let tls = "proxy_pass https://callboard;
             proxy_ssl_certificate ../clients/client-anonymous.crt;
             proxy_ssl_certificate_key ../clients/client-anonymous.key;";
-        let proxy =
-            nginx("proxy", &recipe("listen 8379", &[("proxy_pass http://callboard;", tls)]));
+        let proxy = nginx("proxy", &recipe(NGINX_PROXY, &[("proxy_pass http://callboard;", tls)]));
         fs::write("dnsmasq.conf", documented("server=/callboard/")).unwrap();
         let unbound = "server:\n interface: 127.0.0.1@5353\n username: \"\"\n chroot: \"\"\n \
                        pidfile: \"\"\n directory: \"\"\n use-syslog: no\n";
         fs::write("unbound.conf", documented("stub-zone") + unbound).unwrap();
-        fs::write("haproxy.conf", recipe("server-template", &[("web 300", "web 8")])).unwrap();
+        fs::write("haproxy.conf", recipe(&documented("server-template"), &[("web 300", "web 8")]))
+            .unwrap();
         fs::write("web.j2", documented("service(\"web\")")).unwrap();
         let dnsmasq = "dnsmasq --no-daemon --no-resolv --no-hosts --conf-file=dnsmasq.conf";
         let others = [

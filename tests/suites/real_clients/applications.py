@@ -154,11 +154,15 @@ def recipes():
         parts = [Path(f"prod/{source}.{it}").read_text() for it in ["crt", "key"]]
         Path(f"{file}.pem").write_text("".join(parts))
     shutil.copy("prod/users/app/ca.crt", ".")
-    page = (DOCS / "proxy.md").read_text().replace("/etc/ssl/callboard", os.getcwd())
-    page = re.sub(r" :?8379", f" 127.0.0.1:{PROXY_PORT}", re.sub(r"10\.0\.0\.\d", HOST, page))
-    site, main, secure = re.findall(r"```nginx\n(.*?)```", page, re.S)
+
+    def example(name):
+        text = (DOCS.parent / "examples/proxies" / name).read_text().replace("/etc/ssl/callboard", os.getcwd())
+        return re.sub(r" :?8379", f" 127.0.0.1:{PROXY_PORT}", re.sub(r"10\.0\.0\.\d", HOST, text))
+
+    page, site, section = map(example, ["README.md", "nginx.conf", "haproxy.cfg"])
+    main, secure = re.findall(r"```nginx\n(.*?)```", page, re.S)
     yield nginx(main, re.sub(r" +listen .*\n", secure, site.replace("http://", "https://")))
-    section, secure = re.findall(r"```haproxy\n(.*?)```", page, re.S)
+    [secure] = re.findall(r"```haproxy\n(.*?)```", page, re.S)
     # Without the backup servers, a request succeeds only if the health checks do.
     config = re.sub(r" +bind .*\n", secure, re.sub(r".* backup\n", "", section))
     Path("haproxy.cfg").write_text(config)

@@ -7,9 +7,9 @@ from processes import spawn
 
 
 def recipe(language, port, addresses):
-    """Returns a configuration from the manual, in which only the addresses are replaced."""
-    page = (ROOT / "docs/proxy.md").read_text()
-    text = page.split(f"```{language}\n")[1].split("```")[0]
+    """Returns a configuration from the examples, in which only the addresses are replaced."""
+    file = {"nginx": "nginx.conf", "haproxy": "haproxy.cfg"}[language]
+    text = (ROOT / "examples/proxies" / file).read_text()
     listen = {"nginx": " 8379", "haproxy": " :8379"}[language]
     replacements = {listen: f" 127.0.0.1:{port}"}
     replacements |= {f"10.0.0.{number}:2379": it for number, it in enumerate(addresses, 1)}

@@ -1,4 +1,4 @@
-//! Runs the configurations for nginx and HAProxy in docs/proxy.md.
+//! Runs the configurations for nginx and HAProxy in examples/proxies.
 
 use std::{fs, net::SocketAddr, process::Command, sync::mpsc, thread};
 
@@ -9,7 +9,7 @@ use test_support::{
     http::{Client, Request},
     process::{Process, WAIT, free_addr},
     programs::require,
-    recipes::{documented, nginx_configuration},
+    recipes::{HAPROXY_PROXY, NGINX_PROXY, nginx_configuration},
     server::Server,
 };
 
@@ -23,7 +23,7 @@ struct Proxy {
 impl Proxy {
     /// `read_timeout` replaces the two timeouts that detect a frozen member.
     fn nginx(members: [SocketAddr; 3], read_timeout: &str) -> Proxy {
-        let site = documented("listen 8379").replace(" 8379", " ADDRESS");
+        let site = NGINX_PROXY.replace(" 8379", " ADDRESS");
         let timeout = format!(" {read_timeout};");
         let site = site.replace(" 5s;", &timeout).replace(" 35s;", &timeout);
         let config = nginx_configuration("master_process off;", &site);
@@ -32,7 +32,7 @@ impl Proxy {
 
     /// With empty `check_options`, HAProxy behaves as it does until a check notices a failure.
     fn haproxy(members: [SocketAddr; 3], check_options: &str) -> Proxy {
-        let config = documented("bind :8379").replace(":8379", "ADDRESS");
+        let config = HAPROXY_PROXY.replace(":8379", "ADDRESS");
         let config = config.replace(" check\n", &format!(" {check_options}\n"));
         Proxy::start("haproxy", &["-db", "-n", "100", "-f"], &config, members)
     }

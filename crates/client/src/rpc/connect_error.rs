@@ -3,11 +3,15 @@
 use std::{io, time::Duration};
 
 use callboard_common::{
+    dial::{PeerAddress, address_of, is_being_resolved, lacks_port},
     endpoint_failure::{EndpointFailure, EndpointFailureKind},
     tls::{RejectionReason, TlsFailure, is_plain_text, is_tls_error},
 };
 
-use super::endpoints::lacks_port;
+use super::error::no_response;
+
+const NEEDS_HTTP2: &str = "commands need a member's client port or `callboard gateway`; \
+    `callboard proxy` and other HTTP/1.1 proxies cannot forward them";
 
 /// Why a connection to an endpoint was not established. No request has been sent.
 #[derive(Debug, thiserror::Error)]
@@ -76,17 +80,27 @@ impl From<&ConnectError> for EndpointFailure {
     }
 }
 
+/// Describes an attempt to connect that has not ended within a command's timeout.
+pub(super) fn unfinished_attempt(endpoint: &str) -> EndpointFailure {
+    let destination = address_of(endpoint, false).and_then(PeerAddress::into_tcp);
+    if destination.is_some_and(|destination| is_being_resolved(&destination.host)) {
+        return EndpointFailureKind::SlowLookup.with_message("the name lookup has not finished");
+    }
+    no_response()
+}
+
 /// Returns what to do about a failure to reach `endpoint`.
 pub fn advice(endpoint: &str, kind: EndpointFailureKind) -> &'static str {
     use EndpointFailureKind as Kind;
     match kind {
         Kind::UnknownHost => "check the host name in --endpoints",
+        Kind::SlowLookup => "a name server is slow or down; raise --command-timeout",
         Kind::Tls(failure) => tls_advice(failure),
         Kind::ServerIsPlaintext => "use an http:// endpoint",
         Kind::ServerExpectsTls => {
             "use an https:// endpoint, and pass the server's CA with --cacert"
         }
-        Kind::NotHttp2 => "use the client port; a proxy in front of it must support HTTP/2",
+        Kind::NotHttp2 => NEEDS_HTTP2,
         Kind::Closed => {
             "check that the endpoint's scheme (http or https) matches the server; if so, look for \
              rejected connections with `callboard doctor`"
@@ -113,7 +127,7 @@ fn tls_advice(failure: TlsFailure) -> &'static str {
             }
         },
         TlsFailure::CertificateRequired => "pass a client certificate with --cert and --key",
-        TlsFailure::NoApplicationProtocol => "a proxy in front of the server must support HTTP/2",
+        TlsFailure::NoApplicationProtocol => NEEDS_HTTP2,
         TlsFailure::AccessDenied | TlsFailure::OtherAlert => {
             "the server rejected the handshake; check --cert and --key"
         }

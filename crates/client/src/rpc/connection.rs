@@ -15,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::tls::{Dialer, MaybeTlsStream, PeerAddress};
+use callboard_common::{
+    dial::is_dial_timeout,
+    tls::{Dialer, MaybeTlsStream, PeerAddress},
+};
 use http::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -41,7 +44,7 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(super) struct ConnectOptions {
     pub dialer: Arc<Dialer>,
-    /// Covers name resolution and the TCP and TLS handshakes.
+    /// The limit of [`Dialer::dial`].
     pub dial_timeout: Duration,
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
@@ -68,8 +71,12 @@ impl Connection {
         options: &ConnectOptions,
         preface_timeout: Duration,
     ) -> Result<Connection, ConnectError> {
-        let stream = timeout(options.dial_timeout, options.dialer.dial_peer(address)).await;
-        let stream = stream.map_err(|_| ConnectError::DialTimeout(options.dial_timeout))??;
+        let stream = match options.dialer.dial(address, options.dial_timeout).await {
+            Err(error) if is_dial_timeout(&error) => {
+                return Err(ConnectError::DialTimeout(options.dial_timeout));
+            }
+            result => result?,
+        };
         // The origin only appears in requests.
         let scheme = if stream.is_secure() { "https" } else { "http" };
         let origin = format!("{scheme}://{}", address.host_header());

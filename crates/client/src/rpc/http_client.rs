@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use callboard_common::{
+    dial::address_of,
     http1::{HttpClient, HttpError},
     tls::Dialer,
 };
@@ -12,7 +13,6 @@ use http::Response;
 
 use super::{
     ClientConfigError,
-    endpoints::address_of,
     tls::{is_secure_by_default, tls_config},
 };
 use crate::settings::GlobalArgs;

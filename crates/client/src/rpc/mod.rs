@@ -6,7 +6,6 @@ mod connect_error;
 mod connection;
 pub mod discovery;
 mod encoded_call;
-pub mod endpoints;
 mod error;
 mod etcdctl_log;
 pub mod http_client;

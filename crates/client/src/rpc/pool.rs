@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::dial::address_of;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::timeout;
 
@@ -13,7 +14,6 @@ use super::{
     RpcError,
     connect_error::ConnectError,
     connection::{ConnectOptions, Connection},
-    endpoints::address_of,
 };
 
 /// How long a connection attempt may take before the next endpoint is tried concurrently.

@@ -10,8 +10,9 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::{Connection, upgraded_stream};
 use crate::{
+    dial::{connect, within},
     endpoint_failure::{EndpointFailure, EndpointFailureKind},
-    tls::{Destination, Dialer, MaybeTlsStream, PeerAddress},
+    tls::{Dialer, MaybeTlsStream, PeerAddress},
 };
 
 /// The maximum size of a response body in [`HttpClient::fetch`].
@@ -20,10 +21,8 @@ const FETCH_BYTES_MAX: usize = 4 << 20;
 /// A client that keeps one idle connection per server for reuse.
 pub struct HttpClient {
     dialer: Arc<Dialer>,
-    /// The connect timeout, including the TLS handshake.
+    /// The limit of [`Dialer::dial`].
     connect_timeout: Duration,
-    /// Whether that timeout also includes the name lookup.
-    is_lookup_timed: bool,
     /// `host:port` of the HTTP proxy for all requests.
     proxy: Option<String>,
     idle: RefCell<Vec<(PeerAddress, Connection<Full<Bytes>>)>>,
@@ -100,19 +99,7 @@ pub struct Upload {
 impl HttpClient {
     /// Creates a client that has no connections yet.
     pub fn new(dialer: Arc<Dialer>, connect_timeout: Duration) -> HttpClient {
-        HttpClient {
-            dialer,
-            connect_timeout,
-            is_lookup_timed: true,
-            proxy: None,
-            idle: RefCell::default(),
-        }
-    }
-
-    /// Starts the connect timeout only after the name lookup, which a dead name server delays.
-    #[must_use]
-    pub fn with_untimed_lookup(self) -> HttpClient {
-        HttpClient { is_lookup_timed: false, ..self }
+        HttpClient { dialer, connect_timeout, proxy: None, idle: RefCell::default() }
     }
 
     /// Makes [`Self::fetch`] use the HTTP proxy at `host:port`.
@@ -166,18 +153,20 @@ impl HttpClient {
         path: &str,
         upload: Option<Upload>,
     ) -> Option<(PeerAddress, String, Request<Full<Bytes>>)> {
-        let uri = format!("{url}{path}").parse::<Uri>().unwrap_or_default();
-        let (address, host, target) = if let Some(destination) = Destination::from_uri(&uri) {
+        let address = PeerAddress::parse(url)?;
+        let (host, target) = if let PeerAddress::Tcp(destination) = &address {
+            let uri: Uri = format!("{url}{path}").parse().ok()?;
             // An origin server gets only the path; a forwarding proxy needs the absolute URI.
             let target = match self.proxy {
                 Some(_) if !destination.is_secure => uri.to_string(),
                 _ => uri.path_and_query().map_or("/".to_owned(), ToString::to_string),
             };
-            (PeerAddress::Tcp(destination), uri.authority()?.to_string(), target)
+            (
+                if uri.port().is_some() { address.host_header() } else { uri.host()?.to_owned() },
+                target,
+            )
         } else {
-            let address = PeerAddress::parse(url)?;
-            let host = address.host_header();
-            (address, host, path.to_owned())
+            (address.host_header(), path.to_owned())
         };
         let request = Request::get(target).header(header::HOST, &host);
         let request = match upload {
@@ -254,27 +243,24 @@ impl HttpClient {
     }
 
     async fn connect(&self, server: &PeerAddress) -> Result<Connection<Full<Bytes>>, HttpError> {
-        let stream = if self.is_lookup_timed || self.proxy.is_some() {
-            timeout(self.connect_timeout, self.dial(server)).await
-        } else {
-            let resolved = server.resolve().await.map_err(HttpError::Connect)?;
-            timeout(self.connect_timeout, self.dialer.dial_resolved(server, resolved)).await
-        };
-        let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let stream = stream.map_err(HttpError::Connect)?;
+        let stream = self.dial(server).await.map_err(HttpError::Connect)?;
         Connection::open(stream).await.map_err(HttpError::Exchange)
     }
 
     async fn dial(&self, server: &PeerAddress) -> io::Result<MaybeTlsStream> {
         let (Some(proxy), PeerAddress::Tcp(destination)) = (&self.proxy, server) else {
-            return self.dialer.dial_peer(server).await;
+            return self.dialer.dial(server, self.connect_timeout).await;
         };
-        let mut tcp = TcpStream::connect(proxy).await?;
-        tcp.set_nodelay(true)?;
-        if destination.is_secure {
-            tcp = open_tunnel(tcp, &server.host_header()).await?;
-        }
-        self.dialer.handshake(destination, tcp).await
+        let proxy = PeerAddress::parse(&format!("http://{proxy}")).and_then(PeerAddress::into_tcp);
+        let proxy = proxy.ok_or(io::ErrorKind::InvalidInput)?;
+        let mut tcp = connect(&proxy, self.connect_timeout, None).await?;
+        within(self.connect_timeout, async {
+            if destination.is_secure {
+                tcp = open_tunnel(tcp, &server.host_header()).await?;
+            }
+            self.dialer.handshake(destination, tcp).await
+        })
+        .await
     }
 }
 

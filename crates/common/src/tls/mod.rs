@@ -39,7 +39,7 @@ pub use auto::{PortCertificates, SelfSigned, SelfSignedConfig, port_certificates
 pub use chain::{Purpose, TrustStore};
 pub use client::client_config;
 pub use connections::{OpenConnections, TrackedTlsStream};
-pub use dialer::{Destination, Dialer, PeerAddress, is_plain_text};
+pub use dialer::{Dialer, HEALTH_CHECK_PROTOCOL, is_plain_text};
 pub use error::{
     CipherSuiteError, ContentError, RejectionReason, SettingError, TlsError, TlsFailure,
     handshake_failure, is_tls_error,
@@ -58,6 +58,8 @@ pub use suites::{Suites, Version};
 pub use watch::{CertificateReloader, watch_certificates};
 
 use std::path::PathBuf;
+
+pub use crate::dial::{Destination, PeerAddress};
 
 /// The TLS options of a server or client: `--cert-file` and related flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

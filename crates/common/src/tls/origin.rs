@@ -1,7 +1,11 @@
 //! Checks a client's source address against its certificate. As in etcd, the peer port requires a
 //! match, which makes a stolen certificate less useful on another host.
 
-use std::{collections::BTreeSet, future::ready, net::IpAddr};
+use std::{
+    collections::BTreeSet,
+    future::ready,
+    net::{IpAddr, SocketAddr},
+};
 
 use futures_util::{StreamExt as _, stream};
 use hickory_resolver::{
@@ -10,7 +14,10 @@ use hickory_resolver::{
 };
 
 use super::CertificateIdentity;
-use crate::dns::{Resolver, lookup_ptr, system_resolver};
+use crate::{
+    dial::resolve,
+    dns::{Resolver, lookup_ptr, system_resolver},
+};
 
 /// Returns whether a certificate lists `address` or one of its DNS names. A certificate with
 /// neither IP addresses nor DNS names is valid everywhere. This may query DNS; the caller is
@@ -37,8 +44,10 @@ pub async fn is_valid_for_address(identity: &CertificateIdentity, address: IpAdd
 }
 
 async fn resolves_to(name: &str, address: IpAddr) -> bool {
-    let resolved = tokio::net::lookup_host((name, 0)).await;
-    resolved.is_ok_and(|mut resolved| resolved.any(|it| it.ip().to_canonical() == address))
+    let Ok(resolution) = resolve(name).await else { return false };
+    let has_address =
+        |found: &[SocketAddr]| found.iter().any(|it| it.ip().to_canonical() == address);
+    has_address(&resolution.addresses) || has_address(&resolution.later_addresses().await)
 }
 
 /// Returns whether the certificate covers a lowercase DNS name. A leading `*` matches one or more

@@ -10,13 +10,14 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use callboard_client::{
     rpc::{
-        RpcError, api::etcdserverpb::Member, client::Client, endpoints::address_of,
-        http_client::dialer, tls::is_secure_by_default,
+        RpcError, api::etcdserverpb::Member, client::Client, http_client::dialer,
+        tls::is_secure_by_default,
     },
     settings::GlobalArgs,
 };
 use callboard_common::{
     cluster::{ClockOffset, Metrics, ProbeError, Unavailable},
+    dial::{address_of, resolve},
     endpoint_failure::EndpointFailure,
     http1::HttpClient,
     replica::is_replica,
@@ -26,7 +27,7 @@ use callboard_common::{
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use serde::Deserialize;
-use tokio::{net::lookup_host, time::timeout};
+use tokio::time::timeout;
 
 /// A client for a member's non-gRPC routes. Connections are kept open.
 pub struct MetricsClient {
@@ -177,8 +178,8 @@ impl MetricsClient {
     /// Returns the first network address of a server. `None` for a Unix socket.
     pub(super) async fn ip(address: &PeerAddress, limit: Duration) -> Option<IpAddr> {
         let PeerAddress::Tcp(destination) = address else { return None };
-        let addresses = timeout(limit, lookup_host(destination.address())).await.ok()?.ok()?;
-        addresses.map(|address| address.ip()).next()
+        let resolution = timeout(limit, resolve(&destination.host)).await.ok()?.ok()?;
+        Some(resolution.addresses[0].ip())
     }
 
     /// Returns the certificate chain that a server presents, leaf first, or `None` without TLS.
@@ -192,7 +193,7 @@ impl MetricsClient {
         else {
             return None;
         };
-        let stream = timeout(limit, self.dialer.dial_peer(address)).await.ok()?.ok()?;
+        let stream = timeout(limit, self.dialer.dial(address, limit)).await.ok()?.ok()?;
         Some(stream.peer_certificates()?.iter().map(|certificate| certificate.to_vec()).collect())
     }
 

@@ -13,7 +13,7 @@ use callboard_client::{
     error::CommandError,
     progress::Progress,
     rpc::{
-        RpcError,
+        RpcError, advice,
         api::{
             Rpc,
             etcdserverpb::{
@@ -26,6 +26,8 @@ use callboard_client::{
 };
 use callboard_common::{
     cluster::{ClusterState, MemberState, ProbeError, Role, certificates},
+    endpoint_failure::EndpointFailureKind,
+    metric_names::PROXY_ENDPOINTS,
     replica::is_replica,
     tls::PeerAddress,
 };
@@ -121,6 +123,7 @@ pub async fn probe_cluster(
         report.metrics = mem::replace(&mut report.metrics_page, Ok(Bytes::new()))
             .and_then(|page| metrics_client::parse(&page));
     }
+    reject_proxies(client.endpoints(), &reports)?;
     let separate_stores = if scope == Scope::All {
         let source = list_source.as_deref();
         Box::pin(separate_stores::find(client, metrics, &mut reports, source, limit)).await
@@ -208,6 +211,20 @@ pub async fn read_metrics(
         new
     });
     ClusterState { members: members.collect(), ..ClusterState::default() }
+}
+
+/// Fails if one of the user's endpoints is a `callboard proxy`. It would pass for a member, because it
+/// has metrics of its own.
+fn reject_proxies(endpoints: &[String], reports: &[EndpointReport]) -> Result<(), CommandError> {
+    let is_proxy = |report: &&EndpointReport| {
+        endpoints.contains(&report.endpoint)
+            && report.metrics.as_ref().is_ok_and(|it| it.value(PROXY_ENDPOINTS).is_some())
+    };
+    let Some(EndpointReport { endpoint, .. }) = reports.iter().find(is_proxy) else {
+        return Ok(());
+    };
+    Err(CommandError::failure(format!("{endpoint} is a `callboard proxy`, not a member"))
+        .with_hint(advice(endpoint, EndpointFailureKind::NotHttp2)))
 }
 
 struct ClusterProbe<'a> {

@@ -127,7 +127,8 @@ impl CheckTarget {
     async fn check(&self) -> Result<(), CheckError> {
         let (stream, protocol) = match self {
             CheckTarget::Server(dialer, address, protocol) => {
-                (dialer.dial_peer(address).await?, protocol)
+                // The check as a whole has a limit.
+                (dialer.dial(address, Duration::MAX).await?, protocol)
             }
             CheckTarget::Command(command) => return check_command(command).await,
         };

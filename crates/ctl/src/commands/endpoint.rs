@@ -12,7 +12,7 @@ use callboard_client::{
     input::arguments::reject_extra,
     output::{Report, Table, Text, TextColor, responses::header_fields, to_json},
     rpc::{
-        RpcError,
+        RpcError, advice,
         api::{
             Rpc,
             etcdserverpb::{
@@ -176,10 +176,13 @@ async fn health(context: &Context, endpoints: Vec<String>) -> Result<(), Command
     }
     context.print(&results)?;
     if results.0.iter().all(|check| check.health) {
-        Ok(())
-    } else {
-        Err(CommandError::failure("unhealthy cluster"))
+        return Ok(());
     }
+    let error = CommandError::failure("unhealthy cluster");
+    Err(match results.0.iter().find_map(|check| check.advice) {
+        Some(advice) => error.with_hint(advice),
+        None => error,
+    })
 }
 
 /// Reads an arbitrary key, which requires quorum, and then the alarms.
@@ -188,6 +191,12 @@ async fn check(context: &Context, client: &Client, endpoint: String) -> HealthCh
     let request = RangeRequest { key: Bytes::from_static(b"health"), ..RangeRequest::default() };
     let response = call(context, client, &endpoint, request).await;
     let took = started.elapsed();
+    let advice = match &response {
+        Err(RpcError::Unreachable { attempts } | RpcError::Timeout { attempts, .. }) => {
+            attempts.first().map(|(endpoint, cause)| advice(endpoint, cause.kind))
+        }
+        _ => None,
+    };
     let error = match response {
         Err(error) if error.code() != Some(Code::PermissionDenied) => error.to_string(),
         _ => match call(context, client, &endpoint, AlarmRequest::default()).await {
@@ -195,7 +204,7 @@ async fn check(context: &Context, client: &Client, endpoint: String) -> HealthCh
             Err(_) => "Unable to fetch the alarm list".to_owned(),
         },
     };
-    HealthCheck { endpoint, health: error.is_empty(), took, error }
+    HealthCheck { endpoint, health: error.is_empty(), took, error, advice }
 }
 
 fn alarm_error(response: &AlarmResponse) -> String {
@@ -223,6 +232,9 @@ struct HealthCheck {
     took: Duration,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
+    /// What to do if the endpoint cannot be reached.
+    #[serde(skip)]
+    advice: Option<&'static str>,
 }
 
 fn as_text<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {

@@ -6,9 +6,10 @@ use callboard_client::{
     context::Context,
     error::CommandError,
     output::shown,
-    rpc::{client::Client, endpoints::address_of, http_client, tls::is_secure_by_default},
+    rpc::{client::Client, http_client, tls::is_secure_by_default},
 };
 use callboard_common::{
+    dial::address_of,
     http1::{HttpClient, HttpError},
     percent::encode_path,
 };

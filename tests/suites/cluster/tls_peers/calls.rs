@@ -183,5 +183,17 @@ fn the_proxy_uses_tls_on_both_sides() {
     assert!(response.is_err(), "without a certificate: {response:?}");
     let response = certs::send_request(&config, clients, "GET", "/v2/keys/k", "");
     assert!(response.is_err(), "without a certificate: {response:?}");
+    // A proxy that admits clients without a certificate does not lend them its own.
+    let [open] = free_addrs();
+    let mut flags = vec![
+        "proxy".to_owned(),
+        format!("--endpoints=https://{clients}"),
+        format!("--listen-client-urls=https://{open}"),
+        "--client-cert-optional".to_owned(),
+    ];
+    flags.extend(tls(""));
+    let mut third = start(flags);
+    third.wait_listening(open);
+    assert_eq!(certs::send_request(&config, open, "GET", "/v2/keys/k", "").unwrap().0, 503);
     drop(server);
 }

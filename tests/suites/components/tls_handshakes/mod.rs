@@ -416,5 +416,5 @@ async fn a_dialer_reads_changed_files_when_it_connects() {
     let address =
         PeerAddress::parse(&format!("https://{}", listener.local_addr().unwrap())).unwrap();
     let accept = async { TlsAcceptor::from(server).accept(listener.accept().await?.0).await };
-    tokio::try_join!(dialer.dial_peer(&address), accept).unwrap();
+    tokio::try_join!(dialer.dial(&address, std::time::Duration::MAX), accept).unwrap();
 }

@@ -1,16 +1,26 @@
 //! `callboard proxy` and `callboard serve --proxy`, in front of real members and of fake endpoints.
 
+mod clusters;
+mod failures;
+mod random_faults;
 mod restarts;
+mod sharing;
 
-use std::fs;
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::{
+    io::Write as _,
+    net::{SocketAddr, TcpStream},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    thread::{self, JoinHandle},
+};
 
 use rustix::process::Signal;
 use test_support::{
     clock::poll,
-    fake::FakeEndpoint,
-    http::{Client, Head, Request, StreamingResponse, TIMEOUT},
+    fake::{FakeEndpoint, ReceivedRequest},
+    http::{Client, Head, Request, Response, StreamingResponse, TIMEOUT},
     json::Json,
     process::{Process, free_addr},
     server::Server,
@@ -30,7 +40,11 @@ impl Proxy {
     }
 
     fn run(args: &[&str]) -> Proxy {
-        let (dir, addr) = (tempfile::tempdir().unwrap(), free_addr());
+        Proxy::run_at(args, free_addr())
+    }
+
+    fn run_at(args: &[&str], addr: SocketAddr) -> Proxy {
+        let dir = tempfile::tempdir().unwrap();
         let process = Process::callboard(dir.path(), &with_listener(args, addr));
         let mut proxy = Proxy { addr, process, dir };
         proxy.process.wait_listening(addr);
@@ -38,16 +52,35 @@ impl Proxy {
     }
 
     /// Sends a request on a new connection.
-    fn send(&self, request: &Request) -> test_support::http::Response {
+    fn send(&self, request: &Request) -> Response {
         Client::new(self.addr).send(request).unwrap()
     }
 
-    fn get(&self, target: &str) -> test_support::http::Response {
+    fn get(&self, target: &str) -> Response {
         self.send(&Request::new("GET", target))
     }
 
     fn open(&self, target: &str) -> StreamingResponse {
         StreamingResponse::open(self.addr, &Request::new("GET", target), TIMEOUT).unwrap()
+    }
+
+    /// Sends a request from another thread.
+    fn begin(&self, request: Request) -> JoinHandle<Response> {
+        let addr = self.addr;
+        thread::spawn(move || Client::new(addr).send(&request).unwrap())
+    }
+
+    fn wait_for_metric(&self, name: &str, expected: usize) {
+        let is_reached = || (self.metric(name)? == expected.to_string()).then_some(());
+        assert!(poll(TIMEOUT, is_reached).is_some(), "{name}: {}", self.process.log());
+    }
+
+    fn wait_for_log(&self, text: &str) {
+        assert!(
+            poll(TIMEOUT, || self.process.log().find(text)).is_some(),
+            "{}",
+            self.process.log()
+        );
     }
 
     fn metric(&self, name: &str) -> Option<String> {
@@ -62,6 +95,30 @@ fn with_listener<'a>(args: &[&'a str], addr: SocketAddr) -> Vec<&'a str> {
     let mut args = args.to_vec();
     args.push(flag.leak()); // leaks a few bytes in a short-lived test process
     args
+}
+
+/// A fake member of the cluster 7, which passes the proxy's checks.
+fn fake_member() -> FakeEndpoint {
+    FakeEndpoint::intercepting(|request| respond_to_check(request, "200 OK"))
+}
+
+/// Responds to the proxy's own requests. `readiness` is the status of `/readyz`.
+fn respond_to_check(request: &ReceivedRequest, readiness: &str) -> Option<String> {
+    let status = match request.line().split('?').next()? {
+        "GET /livez" => "200 OK",
+        "GET /readyz" => readiness,
+        "GET /v2/members" => "404 Not Found",
+        _ => return None,
+    };
+    Some(format!("HTTP/1.1 {status}\r\nX-Etcd-Cluster-Id: 7\r\nContent-Length: 0\r\n\r\n"))
+}
+
+fn next_request(fakes: &[FakeEndpoint]) -> ReceivedRequest {
+    poll(TIMEOUT, || fakes.iter().find_map(FakeEndpoint::try_next)).expect("a request")
+}
+
+fn index_in(head: &Head) -> u64 {
+    head.header("X-Etcd-Index").and_then(|index| index.parse().ok()).expect("an index")
 }
 
 fn put(value: &str) -> Request {
@@ -80,24 +137,33 @@ fn wait_for_watchers(server: &Server, expected: i64) {
 
 #[test]
 fn requests_use_all_endpoints_and_skip_a_killed_one() {
-    let mut servers = [Server::start(&[]), Server::start(&[])];
+    // Two stores pass for one cluster, so that a response shows which one has sent it.
+    let same_ids = [
+        "--initial-advertise-peer-urls=http://localhost:2380",
+        "--initial-cluster=n1=http://localhost:2380",
+    ];
+    let mut servers = [Server::start(&same_ids), Server::start(&same_ids)];
     for (server, value) in servers.iter().zip(["one", "two"]) {
         Client::new(server.client_addr()).send(&put(value)).unwrap();
     }
     let proxy = Proxy::start(&servers.each_ref().map(Server::client_addr), &[]);
     let is_second = || {
-        let response = proxy.get("/v2/keys/k");
+        let response = proxy.get("/kv/k");
         assert_eq!(response.status(), 200, "{}", response.text());
-        assert!(response.header("X-Etcd-Index").is_some());
-        response.text().contains("two")
+        response.text() == "two"
     };
     let count_second = |n: usize| (0..n).map(|_| is_second()).filter(|two| *two).count();
     let twos = count_second(60);
     assert!((5..=55).contains(&twos), "connections use both endpoints: {twos} of 60");
     let mut client = Client::new(proxy.addr);
-    let mut read = || client.get("/v2/keys/k").unwrap().text();
+    let mut read = || client.get("/kv/k").unwrap().text();
     let first = read();
     assert!((0..20).all(|_| read() == first), "a connection keeps its endpoint");
+    let event = proxy.get("/v2/keys/k?wait=true&waitIndex=1").text();
+    for _ in 0..20 {
+        let read = proxy.get("/v2/keys/k").text();
+        assert_eq!(read.contains("two"), event.contains("two"), "v2 reads go where the polls go");
+    }
     servers[0].kill();
     assert_eq!(count_second(30), 30, "no client notices the killed endpoint");
     // Writes are retried too, because the connection failed and they cannot have arrived.
@@ -111,46 +177,6 @@ fn requests_use_all_endpoints_and_skip_a_killed_one() {
         format!("{{\"endpoints\":[\"http://{}\"]}}\n", servers[1].client_addr())
     );
     assert_eq!(proxy.metric("callboard_proxy_endpoints_up").unwrap(), "1");
-}
-
-#[test]
-fn a_hundred_clients_share_one_watch() {
-    const CLIENTS: usize = 100;
-    let server = Server::start(&[]);
-    let proxy = Proxy::start(&[server.client_addr()], &[]);
-    let mut client = Client::new(server.client_addr());
-    client.put("/k", &[("value", "0")]).unwrap();
-    for round in 1..=3 {
-        let mut watches: Vec<StreamingResponse> =
-            (0..CLIENTS).map(|_| proxy.open("/v2/keys/k?wait=true")).collect();
-        // Each response head has arrived and has the index from which that client waits.
-        let index = (round + 1).to_string();
-        assert!(watches.iter().all(|watch| watch.head.header("X-Etcd-Index") == Some(&index)));
-        wait_for_watchers(&server, 1);
-        assert_eq!(proxy.metric("callboard_proxy_shared_watches").unwrap(), "1");
-        client.put("/k", &[("value", &round.to_string())]).unwrap();
-        let value = format!(r#""value":"{round}""#);
-        for watches in &mut watches {
-            let event = String::from_utf8(watches.read_rest(TIMEOUT).unwrap()).unwrap();
-            assert!(event.contains(&value), "{event}");
-        }
-    }
-    // Watches of other keys or with other parameters are not shared.
-    let others = [
-        "/v2/keys/k?wait=true",
-        "/v2/keys/k?wait=true&recursive=true",
-        "/v2/keys/l?wait=true",
-        "/v2/keys/k?wait=true&waitIndex=100",
-        "/v2/keys/k?waitIndex=100&wait=true",
-        "/v2/keys/k?wait=true&stream=true",
-    ];
-    let watches: Vec<StreamingResponse> = others.iter().map(|target| proxy.open(target)).collect();
-    wait_for_watchers(&server, 5);
-    watches.into_iter().for_each(StreamingResponse::hangup);
-    wait_for_watchers(&server, 0);
-    let no_shared_watches =
-        || (proxy.metric("callboard_proxy_shared_watches")? == "0").then_some(());
-    assert!(poll(TIMEOUT, no_shared_watches).is_some());
 }
 
 #[test]
@@ -169,156 +195,16 @@ fn a_stream_forwards_events_and_ends_with_its_client() {
 }
 
 #[test]
-fn a_client_that_joins_a_shared_watch_gets_exactly_its_events() {
-    let fake = FakeEndpoint::new();
-    let proxy = Proxy::start(&[fake.addr()], &[]);
-    let target = "/v2/keys/k?wait=true";
-    let opened = |index: u64| {
-        let addr = proxy.addr;
-        let client_thread = std::thread::spawn(move || {
-            StreamingResponse::open(addr, &Request::new("GET", target), TIMEOUT).unwrap()
-        });
-        let mut request = fake.next();
-        assert_eq!(request.line(), format!("GET {target}"));
-        request.begin_watch_response(index);
-        let client = client_thread.join().unwrap();
-        assert_eq!(client.head.header("X-Etcd-Index"), Some(index.to_string().as_str()));
-        (client, request)
-    };
-    let (mut first_client, watch) = opened(5);
-    let (mut second_client, second_request) = opened(8);
-    second_request.wait_closed(); // this connection was needed only for its head; one watch remains
-    // The event is older than the second client's request, so only the first client gets it.
-    watch.send_event(7);
-    let event = String::from_utf8(first_client.read_rest(TIMEOUT).unwrap()).unwrap();
-    assert!(event.contains(r#""modifiedIndex":7"#), "{event}");
-    let mut next_request = fake.next();
-    assert_eq!(
-        next_request.line(),
-        format!("GET {target}&waitIndex=9"),
-        "the second client still waits"
-    );
-    next_request.begin_watch_response(9);
-    // The endpoint disconnects: the watch continues from the same index.
-    drop(next_request);
-    let mut next_request = fake.next();
-    assert_eq!(next_request.line(), format!("GET {target}&waitIndex=9"));
-    next_request.begin_watch_response(12);
-    next_request.send_event(11);
-    let event = String::from_utf8(second_client.read_rest(TIMEOUT).unwrap()).unwrap();
-    assert!(event.contains(r#""modifiedIndex":11"#), "{event}");
-
-    // A member that is behind responds to the second client, whose watch therefore starts earlier.
-    let (mut first, watch) = opened(20);
-    let (mut second, _) = opened(15);
-    let mut next_request = fake.next();
-    assert_eq!(next_request.line(), format!("GET {target}&waitIndex=16"));
-    watch.wait_closed(); // replaced by one that starts earlier
-    next_request.begin_watch_response(20);
-    next_request.send_event(18);
-    let event = String::from_utf8(second.read_rest(TIMEOUT).unwrap()).unwrap();
-    assert!(event.contains(r#""modifiedIndex":18"#), "{event}");
-    let mut next_request = fake.next();
-    assert_eq!(next_request.line(), format!("GET {target}&waitIndex=21"));
-    next_request.begin_watch_response(21);
-    next_request.send_event(21);
-    let event = String::from_utf8(first.read_rest(TIMEOUT).unwrap()).unwrap();
-    assert!(event.contains(r#""modifiedIndex":21"#), "{event}");
-}
-
-/// All writes are to one key, so each client must get the event right after the index in its response
-/// head, and that index must not be older than the last write acknowledged before the request.
-#[test]
-fn clients_of_shared_watches_get_exactly_the_next_event() {
-    const CLIENTS: usize = 12;
-    const ROUNDS: usize = 40;
-    let server = Server::start(&[]);
-    let proxy = Proxy::start(&[server.client_addr()], &["--http-workers=2"]);
-    let written = AtomicU64::new(0);
-    let watches = AtomicUsize::new(CLIENTS);
-    std::thread::scope(|scope| {
-        let (proxy, written, watches) = (&proxy, &written, &watches);
-        scope.spawn(move || {
-            let mut writer = Client::new(proxy.addr);
-            while watches.load(Ordering::Acquire) > 0 {
-                let response = writer.send(&put("x")).unwrap();
-                written.store(index_in(&response.head), Ordering::Release);
-            }
-        });
-        for _ in 0..CLIENTS {
-            scope.spawn(move || {
-                let _guard = ClientGuard(watches); // also on failure, because the writer must stop
-                for _ in 0..ROUNDS {
-                    let before = written.load(Ordering::Acquire);
-                    let mut watch = proxy.open("/v2/keys/k?wait=true");
-                    let index = index_in(&watch.head);
-                    assert!(index >= before, "{index} is older than {before}");
-                    let event = String::from_utf8(watch.read_rest(TIMEOUT).unwrap()).unwrap();
-                    let event = Json::parse(event.trim_end()).unwrap();
-                    let modified_index =
-                        event.get("node").and_then(|node| node.get("modifiedIndex"));
-                    assert_eq!(modified_index.and_then(Json::as_i64), Some(index as i64 + 1));
-                }
-            });
-        }
-    });
-    let shared = proxy.metric("callboard_proxy_shared_watch_clients_total").unwrap();
-    assert_eq!(shared, (CLIENTS * ROUNDS).to_string(), "all clients shared a watch");
-    wait_for_watchers(&server, 0);
-}
-
-struct ClientGuard<'a>(&'a AtomicUsize);
-
-impl Drop for ClientGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-fn index_in(head: &Head) -> u64 {
-    head.header("X-Etcd-Index").and_then(|index| index.parse().ok()).expect("an index")
-}
-
-#[test]
-fn a_watch_that_cannot_continue_ends_with_an_error() {
-    let fake = FakeEndpoint::new();
-    let proxy = Proxy::start(&[fake.addr()], &[]);
-    let addr = proxy.addr;
-    let client_thread = std::thread::spawn(move || {
-        StreamingResponse::open(addr, &Request::new("GET", "/v2/keys/k?wait=true"), TIMEOUT)
-            .unwrap()
-    });
-    let mut request = fake.next();
-    request.begin_watch_response(5);
-    let mut client = client_thread.join().unwrap();
-    drop(request);
-    fake.next().respond("400 Bad Request", r#"{"errorCode":401}"#);
-    assert!(client.read_rest(TIMEOUT).is_err(), "a clean end would look like an empty response");
-
-    // An error is sent to each client separately.
-    let client_thread = std::thread::spawn(move || {
-        Client::new(addr).get("/v2/keys/k?wait=true&waitIndex=1").unwrap()
-    });
-    fake.next().respond("400 Bad Request", r#"{"errorCode":401}"#);
-    fake.next().respond("400 Bad Request", r#"{"errorCode":401}"#);
-    assert_eq!(client_thread.join().unwrap().status(), 400);
-}
-
-#[test]
 fn a_write_that_may_have_arrived_is_not_retried() {
-    let (one, two) = (FakeEndpoint::new(), FakeEndpoint::new());
-    let proxy = Proxy::start(&[one.addr(), two.addr()], &["--proxy-failure-wait=0"]);
-    let next_request = |one: &FakeEndpoint, two: &FakeEndpoint| {
-        poll(TIMEOUT, || [one, two].into_iter().find_map(FakeEndpoint::try_next))
-            .expect("a request")
-    };
+    let fakes = [fake_member(), fake_member()];
+    let proxy = Proxy::start(&fakes.each_ref().map(FakeEndpoint::addr), &[]);
     for method in ["PUT", "POST", "DELETE"] {
         let addr = proxy.addr;
-        let client_thread = std::thread::spawn(move || {
+        let client_thread = thread::spawn(move || {
             let request = Request::new(method, "/v2/keys/k").form(&[("value", "1")]);
             Client::new(addr).send(&request).unwrap()
         });
-        let request = next_request(&one, &two);
+        let request = next_request(&fakes);
         assert_eq!(request.line(), format!("{method} /v2/keys/k"));
         assert_eq!(request.body, b"value=1");
         assert_eq!(request.header("X-Forwarded-For"), Some("127.0.0.1"));
@@ -327,23 +213,23 @@ fn a_write_that_may_have_arrived_is_not_retried() {
         let response = client_thread.join().unwrap();
         assert_eq!(response.status(), 502);
         assert!(response.text().contains("may or may not"), "{}", response.text());
-        assert!(!one.has_more() && !two.has_more());
+        assert!(!fakes.iter().any(FakeEndpoint::has_more));
     }
     // A read is sent again.
     let addr = proxy.addr;
-    let client_thread = std::thread::spawn(move || Client::new(addr).get("/v2/keys/k").unwrap());
-    drop(next_request(&one, &two));
-    next_request(&one, &two).respond("200 OK", "read");
+    let client_thread = thread::spawn(move || Client::new(addr).get("/v2/keys/k").unwrap());
+    drop(next_request(&fakes));
+    next_request(&fakes).respond("200 OK", "read");
     assert_eq!(client_thread.join().unwrap().text(), "read");
 }
 
 #[test]
 fn a_read_that_an_endpoint_cannot_serve_goes_to_the_next() {
-    let fakes = [FakeEndpoint::new(), FakeEndpoint::new()];
+    let fakes = [fake_member(), fake_member()];
     let proxy =
         Proxy::start(&fakes.each_ref().map(FakeEndpoint::addr), &["--proxy-failure-wait=600000"]);
     let addr = proxy.addr;
-    let client_thread = std::thread::spawn(move || Client::new(addr).get("/kv/k").unwrap());
+    let client_thread = thread::spawn(move || Client::new(addr).get("/kv/k").unwrap());
     for text in ["first", "last"] {
         let request = poll(TIMEOUT, || fakes.iter().find_map(FakeEndpoint::try_next)).unwrap();
         request.respond("503 Service Unavailable", text);
@@ -353,31 +239,14 @@ fn a_read_that_an_endpoint_cannot_serve_goes_to_the_next() {
 }
 
 #[test]
-fn writes_avoid_endpoints_until_they_can_serve() {
-    let (frozen, recoveries) = (FakeEndpoint::new(), std::sync::Arc::new(AtomicUsize::new(0)));
-    let healthy = FakeEndpoint::new().serve(|request| request.respond("200 OK", "healthy"));
-    let count = std::sync::Arc::clone(&recoveries);
-    let unready = FakeEndpoint::new().serve(move |request| match count.load(Ordering::Relaxed) {
-        0 => request.respond("503 Service Unavailable", "no leader"),
-        _ => request.respond("200 OK", "recovered"),
-    });
-    let proxy = Proxy::start(&[frozen.addr(), unready, healthy], &[]);
-    for _ in 0..30 {
-        assert_eq!(proxy.send(&put("1")).text(), "healthy");
-    }
-    recoveries.store(1, Ordering::Relaxed);
-    poll(TIMEOUT, || (proxy.send(&put("1")).text() == "recovered").then_some(())).unwrap();
-}
-
-#[test]
 fn an_incomplete_response_is_not_presented_as_complete() {
-    let fake = FakeEndpoint::new();
+    let fake = fake_member();
     let proxy = Proxy::start(&[fake.addr()], &[]);
     for head in
         ["Content-Length: 10\r\n\r\nhalf", "Transfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n"]
     {
         let addr = proxy.addr;
-        let client_thread = std::thread::spawn(move || Client::new(addr).get("/v2/keys/k"));
+        let client_thread = thread::spawn(move || Client::new(addr).get("/v2/keys/k"));
         fake.next().send_raw(&format!("HTTP/1.1 200 OK\r\n{head}"));
         assert!(client_thread.join().unwrap().is_err());
     }
@@ -400,10 +269,8 @@ fn readonly_allows_only_get() {
 #[test]
 fn without_an_endpoint_requests_get_an_error() {
     let proxy = Proxy::start(&[free_addr(), free_addr()], &[]);
-    let first = proxy.send(&put("1"));
-    assert_eq!(first.status(), 502);
-    let message = r#"{"message":"httpproxy: unable to get response from 2 endpoint(s)"}"#;
-    assert_eq!(first.text(), message);
+    proxy.wait_for_metric("callboard_proxy_endpoints_up", 0);
+    assert_eq!(proxy.send(&put("1")).status(), 503);
     let second = proxy.get("/v2/keys/k");
     assert_eq!(second.status(), 503);
     let message = r#"{"message":"httpproxy: zero endpoints currently available"}"#;
@@ -417,75 +284,10 @@ fn without_an_endpoint_requests_get_an_error() {
 
 #[test]
 fn bodies_above_the_limit_are_rejected() {
-    let fake = FakeEndpoint::new();
+    let fake = fake_member();
     let proxy = Proxy::start(&[fake.addr()], &["--max-request-bytes=1000"]);
     assert_eq!(proxy.send(&put(&"x".repeat(2000))).status(), 413);
     assert!(!fake.has_more());
-}
-
-fn members(client: SocketAddr, peer: SocketAddr) -> String {
-    format!(
-        r#"[{{"id":12345678901234567890,"name":"a","peerURLs":["http://{peer}"],"clientURLs":["http://{client}"]}}]"#
-    )
-}
-
-#[test]
-fn endpoints_follow_the_member_list() {
-    let (one, two) = (FakeEndpoint::new(), FakeEndpoint::new());
-    let proxy = Proxy::start(&[one.addr()], &["--proxy-refresh-interval=50"]);
-    let request = one.next();
-    assert_eq!(request.line(), "GET /v2/members");
-    let list = members(two.addr(), two.addr());
-    request.respond("200 OK", &format!(r#"{{"members":{list}}}"#));
-    // From now on the second endpoint is used, also for the member list.
-    let request = two.next();
-    assert_eq!(request.line(), "GET /v2/members");
-    request.respond("500 Internal Server Error", "");
-    let request = one.next(); // the first endpoint is still known from the flag
-    assert_eq!(request.line(), "GET /v2/members");
-    let endpoints_up = proxy.get("/v2/config/local/proxy").text();
-    assert_eq!(endpoints_up, format!("{{\"endpoints\":[\"http://{}\"]}}\n", two.addr()));
-}
-
-#[test]
-fn serve_as_a_proxy_finds_and_stores_the_peers() {
-    let (peer, new_peer, server) = (FakeEndpoint::new(), FakeEndpoint::new(), Server::start(&[]));
-    let cluster = format!("--initial-cluster=a=http://{}", peer.addr());
-    let args = ["serve", "--proxy=on", "--data-dir=data", &cluster];
-    let mut proxy = Proxy::run(&args);
-    let request = peer.next();
-    assert_eq!(request.line(), "GET /members");
-    request.respond("503 Service Unavailable", "");
-    peer.next().respond("200 OK", &members(server.client_addr(), new_peer.addr())); // the second attempt
-    let found = poll(TIMEOUT, || (proxy.get("/v2/keys/k").status() == 404).then_some(()));
-    assert!(found.is_some(), "{}", proxy.process.log());
-    assert_eq!(proxy.send(&put("1")).status(), 201);
-    let stored = fs::read_to_string(proxy.dir.path().join("data/proxy/cluster")).unwrap();
-    assert_eq!(stored, format!(r#"{{"PeerURLs":["http://{}"]}}"#, new_peer.addr()));
-    proxy.process.signal(Signal::TERM);
-    assert!(proxy.process.wait_exit().success(), "{}", proxy.process.log());
-
-    // A data directory of a proxy makes `serve` start a proxy again without the flag, with the peers
-    // that it has stored.
-    let args = with_listener(
-        &["serve", "--data-dir=data", &cluster, "--advertise-client-urls=http://a:1"],
-        proxy.addr,
-    );
-    let mut restarted = Process::callboard(proxy.dir.path(), &args);
-    new_peer.next().respond("200 OK", &members(server.client_addr(), new_peer.addr()));
-    restarted.wait_listening(proxy.addr);
-    let found = poll(TIMEOUT, || (proxy.get("/v2/keys/k").status() == 200).then_some(()));
-    assert!(found.is_some(), "{}", restarted.log());
-    drop(restarted);
-
-    fs::create_dir(proxy.dir.path().join("data/member")).unwrap();
-    let mut process = Process::callboard(proxy.dir.path(), &args);
-    assert_eq!(process.wait_exit().code(), Some(1));
-    assert!(
-        process.log().contains("contains both a member and a proxy directory"),
-        "{}",
-        process.log()
-    );
 }
 
 #[test]
@@ -494,8 +296,11 @@ fn a_stopping_proxy_ends_its_watches() {
     let mut proxy = Proxy::start(&[server.client_addr()], &[]);
     let mut shared = proxy.open("/v2/keys/k?wait=true");
     let mut stream = proxy.open("/v2/keys/k?wait=true&stream=true");
+    let poll = proxy.begin(Request::new("GET", "/kv/k?wait&since=1"));
     wait_for_watchers(&server, 2);
+    proxy.wait_for_metric("callboard_proxy_shared_watches ", 2);
     proxy.process.signal(Signal::TERM);
+    assert_eq!(poll.join().unwrap().status(), 503);
     for watch in [&mut shared, &mut stream] {
         assert_eq!(watch.read_rest(TIMEOUT).unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     }
@@ -516,13 +321,13 @@ fn unsupported_endpoint_urls_are_a_one_line_error() {
 /// As on a member, every request gets a response and an upgrade offer is ignored.
 #[test]
 fn connections_are_reused_and_may_be_half_closed() {
-    use std::io::{Read as _, Write as _};
+    use std::io::Read as _;
     let server = Server::start(&[]);
     let proxy = Proxy::start(&[server.client_addr()], &[]);
     let headers = "Host: localhost\r\nConnection: upgrade\r\nUpgrade: h2c";
     let put = format!("PUT /v2/keys/k?value=1 HTTP/1.1\r\n{headers}\r\n\r\n");
     let wait = format!("GET /v2/keys/k?wait=true HTTP/1.1\r\n{headers}\r\n\r\n");
-    let mut tcp = std::net::TcpStream::connect(proxy.addr).unwrap();
+    let mut tcp = TcpStream::connect(proxy.addr).unwrap();
     tcp.set_read_timeout(Some(TIMEOUT)).unwrap();
     tcp.write_all(format!("{put}{put}{wait}").as_bytes()).unwrap();
     tcp.shutdown(std::net::Shutdown::Write).unwrap();
@@ -579,5 +384,39 @@ fn websockets_are_rejected_and_other_upgrade_offers_are_ignored() {
         let response =
             proxy.send(&request.header("Connection", "Upgrade").header("Upgrade", protocol));
         assert_eq!(response.status(), status, "{protocol}: {}", response.text());
+    }
+}
+
+#[test]
+fn bodies_of_every_size_and_framing_arrive_whole_over_one_connection() {
+    let server = Server::start(&[]);
+    let proxy = Proxy::start(&[server.client_addr()], &["--proxy-refresh-interval=0"]);
+    let mut client = Client::new(proxy.addr);
+    for len in [0, 1, 2049, 14_000, 14_400, 70_000, 1_000_000] {
+        let value: Vec<u8> = (0..len).map(|at| b'a' + (at % 23) as u8).collect();
+        assert!(client.send(&Request::new("PUT", "/kv/k").body(&*value)).unwrap().status() < 300);
+        for target in ["/kv/k", "/kv/k?wait&etag=0"] {
+            assert!(client.get(target).unwrap().body == value, "{target}: {len}");
+        }
+        let head = client.send(&Request::new("HEAD", "/kv/k")).unwrap();
+        assert_eq!(head.header("Content-Length"), Some(&*len.to_string()));
+        let known =
+            Request::new("GET", "/kv/k").header("If-None-Match", head.header("ETag").unwrap());
+        assert_eq!(client.send(&known).unwrap().status(), 304);
+    }
+    assert!(proxy.get("/config/local/proxy").text().contains(r#""idleConnections":1,"#));
+}
+
+#[test]
+fn commands_say_that_they_need_a_member_or_the_gateway() {
+    let server = Server::start(&[]);
+    let proxy = Proxy::start(&[server.client_addr()], &[]);
+    let endpoints = format!("--endpoints={}", proxy.addr);
+    for command in [&["status"][..], &["doctor"], &["endpoint", "health"], &["get", "/k"]] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut process = Process::callboard(dir.path(), &[command, &[&*endpoints]].concat());
+        assert_eq!(process.wait_exit().code(), Some(1), "{command:?}");
+        let log = process.log();
+        assert!(log.contains("need a member's client port or `callboard gateway`"), "{log}");
     }
 }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use callboard_common::{
+    dial::split_endpoints,
     endpoint_failure::{EndpointFailure, EndpointFailureKind},
     error_messages::DEADLINE_EXCEEDED,
     tls::Dialer,
@@ -37,9 +38,9 @@ use crate::{
             Rpc,
             etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         },
+        connect_error::unfinished_attempt,
         connection::{ConnectOptions, Connection},
         encoded_call::{BytesCodec, EncodedRequest, EncodedResponse},
-        endpoints::split_endpoints,
         error::no_response,
         etcdctl_log,
         pool::{ConnectionPool, DialError},
@@ -266,7 +267,7 @@ impl Client {
             let Ok(selected) = timeout_at(deadline.into(), self.select(attempts)).await else {
                 for endpoint in self.endpoints() {
                     if !attempts.0.iter().any(|(tried, _)| tried == endpoint) {
-                        attempts.record(endpoint, no_response());
+                        attempts.record(endpoint, unfinished_attempt(endpoint));
                     }
                 }
                 return Err(attempts.timeout(limit));

@@ -5,10 +5,10 @@
 
 use callboard_client::{
     context::Context,
-    rpc::{api::etcdserverpb::Member, endpoints::address_of, tls::is_secure_by_default},
+    rpc::{api::etcdserverpb::Member, tls::is_secure_by_default},
     saved_contexts::{ContextFiles, SavedContexts},
 };
-use callboard_common::quoting::shell_quoted;
+use callboard_common::{dial::address_of, quoting::shell_quoted};
 
 use crate::cluster::members::is_replica;
 

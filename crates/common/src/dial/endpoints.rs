@@ -1,6 +1,6 @@
 //! Parses endpoints as they appear in scripts, unit files and the output of other tools.
 
-use callboard_common::tls::PeerAddress;
+use super::address::PeerAddress;
 
 /// The host of an endpoint that has only a port.
 const LOCAL_HOST: &str = "127.0.0.1";
@@ -55,7 +55,7 @@ pub fn address_of(endpoint: &str, is_secure_by_default: bool) -> Option<PeerAddr
 }
 
 /// Whether an endpoint is a host or URL without a port.
-pub(crate) fn lacks_port(endpoint: &str) -> bool {
+pub fn lacks_port(endpoint: &str) -> bool {
     let Some(PeerAddress::Tcp(destination)) = address_of(endpoint, false) else { return false };
     let port = destination.port.to_string();
     endpoint != port && !endpoint.contains(&format!(":{port}"))
