@@ -5,11 +5,11 @@
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
 //! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
-//! - `PREVIOUS`: the previous release for `configuration`, `secure`, `open`, `operations`, `idle` and `reconnect`,
+//! - `PREVIOUS`: the previous release for `configuration`, `secure`, `open`, `operations`, `idle`, `proxy` and `reconnect`,
 //!   by default the one that `tests/scripts/build-programs optimized-release` builds
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,previous,consul,floor`)
 //! - `BENCH_ONLY`: any of `configuration`, `secure`, `open`, `operations`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
-//!   `cluster`, `replicas`, `mailboxes`, `memory`, `idle`, `restart`, `kubernetes`, `leases`, `overhead`,
+//!   `cluster`, `replicas`, `proxy`, `mailboxes`, `memory`, `idle`, `restart`, `kubernetes`, `leases`, `overhead`,
 //!   `named`, `trials`, `rolling`, `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
 //!   `herd-http2`, `configuration-put`, `configuration-kv`, `configuration-polls`, `secure-grpc`, `secure-kv`, `secure-pollers`, `reconnect-certificates`,
 //!   `reconnect-passwords`, `reconnect-quota`, `overhead-security`, `overhead-features`
@@ -18,8 +18,8 @@
 //!   `-folder`, `-consul` or `-etcd` can be appended.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2, doubled for `follow-steady`)
 //! - `BENCH_HERD_SECONDS`: the same for `herd`, which samples 100 puts per second and member (15)
-//! - `BENCH_POLLERS`: the number of polls for `reconnect`, `herd-http1` and `polls-parked` (15000,
-//!   18000 and 50000, or as many as the open file limit allows)
+//! - `BENCH_POLLERS`: the number of polls for `reconnect`, `herd-http1`, `proxy` and `polls-parked` (15000,
+//!   18000, 45000 and 50000, or as many as the open file limit allows)
 //! - `BENCH_NAMED_POLLERS`: the number of polls for `named` (10000)
 //! - `BENCH_INSTANCES`: the number of instances for `rolling` (200)
 //! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)

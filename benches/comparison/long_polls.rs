@@ -29,7 +29,7 @@ const PARKED_POLLS_MAX: u64 = 50_000;
 const RESERVED_FILES: u64 = 2000;
 
 #[derive(Clone, Copy)]
-enum Api {
+pub enum Api {
     V2,
     Kv,
     Consul,
@@ -38,6 +38,14 @@ enum Api {
 impl Api {
     /// Starts a poll for the first change after `revision`.
     async fn poll(self, connection: &mut Connection, revision: u64) {
+        self.send(connection, revision).await;
+        if let Api::V2 = self {
+            connection.head().await.expect("the response head, which v2 sends at once");
+        }
+    }
+
+    /// Like [`Api::poll`], without waiting for anything.
+    pub async fn send(self, connection: &mut Connection, revision: u64) {
         let request = match self {
             Api::V2 => v2::get(PATH, &v2::wait_query(revision)),
             Api::Consul => consul::get_after(PATH, revision),
@@ -47,13 +55,10 @@ impl Api {
             }
         };
         connection.send(&request).await.expect("an open connection");
-        if let Api::V2 = self {
-            connection.head().await.expect("the response head, which v2 sends at once");
-        }
     }
 
     /// Sets the key, whose revision is `previous`, and returns its new revision.
-    async fn set(self, connection: &mut Connection, previous: u64) -> u64 {
+    pub async fn set(self, connection: &mut Connection, previous: u64) -> u64 {
         match self {
             Api::V2 | Api::Kv => v2::call(connection, &v2::set(PATH), "set", PATH).await,
             Api::Consul => consul::set(connection, PATH, previous).await,
@@ -61,7 +66,7 @@ impl Api {
     }
 
     /// Waits for the event that follows the revision `previous`, and returns its revision.
-    async fn event(self, connection: &mut Connection, previous: u64) -> u64 {
+    pub async fn event(self, connection: &mut Connection, previous: u64) -> u64 {
         let revision = previous + 1;
         match self {
             Api::Consul => return consul::receive(connection, PATH, previous).await,

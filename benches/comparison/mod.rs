@@ -26,6 +26,7 @@ mod named;
 mod operations;
 mod overhead;
 mod probe;
+mod proxy;
 mod reconnect;
 mod replicas;
 mod results;
@@ -172,7 +173,7 @@ async fn run(bench: &mut Bench) {
 async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     let has_secure = side_by_side::SECURE_GROUPS.into_iter().any(is_wanted);
     let has_configuration = configuration::GROUPS.into_iter().any(is_wanted);
-    let has_others = ["open", "operations", "idle"].into_iter().any(is_wanted);
+    let has_others = ["open", "operations", "idle", "proxy"].into_iter().any(is_wanted);
     if !has_secure && !has_configuration && !has_others && !reconnect::is_selected() {
         return;
     }
@@ -190,6 +191,9 @@ async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     }
     if is_wanted("idle") {
         idle::run(bench, &programs).await;
+    }
+    for _ in 0..bench.rounds {
+        compare(bench, &programs, "proxy", proxy::run).await;
     }
     if is_wanted("open") {
         side_by_side::open(bench, &releases).await;
