@@ -473,6 +473,7 @@ paths:
                             absence: { type: string, enum: [closed, between_polls, member_unavailable], description: Why the watcher has no open request. }
                             killed_seconds: { type: number, description: The time since an earlier process with this name has vanished without notice. }
                             is_busy: { type: boolean, description: "The watcher is acting on a change, which may be later than the one in question, or its health check is overdue." }
+                            applied_revision: { type: integer, format: int64, description: "If it rejects the state, the last revision that it has confirmed to its member." }
                             failed_checks: { type: integer, description: How often its process has become unhealthy after a confirmation. }
                             pending_reason: { type: string, description: "Why the watcher is pending, if it has said so." }
                             lock: { type: string, enum: [holding, waiting], description: The watcher's part in a rolling restart. }
@@ -504,7 +505,7 @@ paths:
                         user: { type: string, description: The user of its job. Empty if there is none. }
                         age_seconds: { type: number }
                         keys: { type: integer, description: The number of its keys among the selected ones. }
-                        first_key: { type: string, description: Percent-encoded. }
+                        first_key: { type: string, description: "Percent-encoded. Empty for a trial without keys, which only a report on all keys has." }
                   next: { type: string, nullable: true }
                   unavailable: *unavailable
         "400": { $ref: "#/components/responses/rejected" }

@@ -10,16 +10,17 @@ use super::{
     limits::RequestClass, quota::WriteCost, sizes,
 };
 use crate::{
-    command::{Command, KeyRange, TrialChange, TrialCommand, TrialOp, TrialWrite, V3Put},
+    command::{AuthInfo, Command, KeyRange, TrialChange, TrialCommand, TrialOp, TrialWrite, V3Put},
     storage::{
         apply::Applied,
         mvcc::{
             State,
-            trials::{Trial, TrialStatus},
+            trials::{Trial, TrialError, TrialStatus},
+            watch::ancestors,
         },
-        v3::{V3Applied, V3Outcome},
+        v3::{V3Applied, V3Error, V3Outcome},
     },
-    types::{ConnectionId, Revision, TrialId, UnixNanos},
+    types::{ClusterVersion, ConnectionId, Revision, TrialId, UnixNanos},
 };
 
 /// The change of a job.
@@ -49,6 +50,11 @@ impl ApiContext {
         let client = (|| self.budget_client(caller), connection);
         let authorize = || self.authorize_trial(caller, id, Some(&change));
         let user = self.confirm_denial(Confirm::Always, authorize).await?;
+        if !self.published.state.load().releases_trial_keys() {
+            self.read_index().await?;
+            check_at_version_0_10(&self.published.state.load(), id, user.as_ref(), &change)
+                .map_err(V3Error::Trial)?;
+        }
         let cost = WriteCost::of_trial(&self.published.state.load(), &change);
         let _permit = self.admit_write(client, RequestClass::Writes, cost).await?;
         self.propose_trial(TrialCommand { caller: user, id, op: TrialOp::Open(change) }).await
@@ -115,6 +121,38 @@ impl ApiContext {
     }
 }
 
+/// Rejects the trials that cluster version 0.10 cannot hold safely. The proposer does that, because the
+/// effect of a log entry at that version must not change.
+fn check_at_version_0_10(
+    state: &State,
+    id: TrialId,
+    caller: Option<&AuthInfo>,
+    change: &TrialChange,
+) -> Result<(), TrialError> {
+    let is_new = !change.is_final && state.trials().status(id).is_none();
+    if state.cluster_version() != ClusterVersion::V0_10 || !is_new {
+        return Ok(());
+    }
+    // After a refresh, the revert would delete the key.
+    let has_v2_ttl = |key: &[u8]| {
+        state.key(key).and_then(|key| state.lease(key.lease)).is_some_and(|lease| !lease.is_v3())
+    };
+    // After the expiry of its directory, the revert would bring back a deleted key.
+    let has_expiring_directory = |key: &[u8]| {
+        ancestors(key).any(|path| state.dirs.get(path).is_some_and(|dir| dir.lease.0 != 0))
+    };
+    let is_unsafe = |TrialWrite { put, is_deletion, .. }: &TrialWrite| {
+        has_v2_ttl(&put.key) || (*is_deletion && has_expiring_directory(&put.key))
+    };
+    if change.writes.iter().any(is_unsafe) {
+        return Err(TrialError::V2TtlClusterVersion);
+    }
+    if caller.is_some_and(|it| state.trials().is_share_exhausted(&it.user, &change.replaces)) {
+        return Err(TrialError::TooManyOfUser);
+    }
+    Ok(())
+}
+
 fn trial_write(KeyWrite { key, value, lease, keeps_lease, mod_revision }: KeyWrite) -> TrialWrite {
     let is_deletion = value.is_none();
     let put = match value {
@@ -127,8 +165,8 @@ fn trial_write(KeyWrite { key, value, lease, keeps_lease, mod_revision }: KeyWri
 /// Describes the open trials that have any of `keys`, oldest first.
 pub fn open_trials(state: &State, keys: &KeyRange, now: UnixNanos) -> Vec<OpenTrial> {
     let describe = |trial: &Trial| {
-        Some(OpenTrial {
-            first_key: encode_key(trial.keys_in(keys).next()?),
+        trial.is_listed_with(keys).then(|| OpenTrial {
+            first_key: trial.keys_in(keys).next().map_or_default(|key| encode_key(key)),
             keys: trial.keys_in(keys).count(),
             revision: trial.revision.0,
             user: trial.author.clone().unwrap_or_default(),

@@ -173,7 +173,7 @@ impl State {
             }
         };
         if self.trials().open().len() > 0 && !matches!(command, Command::Trial(_)) {
-            outcome.records.iter().for_each(|record| self.trials.end_overwritten(record));
+            outcome.records.iter().for_each(|record| self.update_trials(record));
         }
         if let Some(dirs_before) = dirs_before {
             for record in &outcome.records {

@@ -108,6 +108,9 @@ pub struct NamedWatcher {
     pub state: Verdict,
     /// Why it rejects the state or, if it is pending, has rejected an earlier one.
     pub reason: Option<String>,
+    /// If it rejects the state, the last revision that it has confirmed to this member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_revision: Option<u64>,
     /// The time for which no request has been open.
     pub absent_seconds: Option<f64>,
     /// Why no request is open.

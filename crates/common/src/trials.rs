@@ -18,6 +18,6 @@ pub struct OpenTrial {
     pub age_seconds: f64,
     /// The number of its keys among the requested ones.
     pub keys: usize,
-    /// The first of those keys, percent-encoded.
+    /// The first of those keys, percent-encoded. Empty if the trial has no keys.
     pub first_key: String,
 }

@@ -271,7 +271,7 @@ impl contract::Cluster for Remote<'_> {
             return Ok(None);
         }
         let (key, range_end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
-        let request = ListTrialsRequest { key, range_end, ended_after: i64::MAX };
+        let request = ListTrialsRequest { key, range_end, ended_after: i64::MAX, ..<_>::default() };
         Ok(self.cluster.call(request).await?.open.first().map(|trial| trial.revision))
     }
 

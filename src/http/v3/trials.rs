@@ -11,13 +11,14 @@ use super::{
     },
 };
 use crate::{
+    clock::wall_clock,
     command::{KeyRange, TrialOp},
     service::{access::Confirm, caller::RequestContext, trials::Deployment},
     storage::mvcc::{
         State,
         trials::{TrialOutcome, TrialStatus},
     },
-    types::{ClusterVersion, Revision, TrialId},
+    types::{ClusterVersion, Revision, TrialId, UnixNanos},
 };
 
 impl RpcHandlers {
@@ -58,8 +59,13 @@ impl RpcHandlers {
     pub async fn list_trials(
         &self,
         caller: &RequestContext,
-        ListTrialsRequest { key, range_end, ended_after }: ListTrialsRequest,
+        request: ListTrialsRequest,
     ) -> Result<ListTrialsResponse, RpcError> {
+        let ListTrialsRequest { key, range_end, ended_after, earlier_by_milliseconds } = request;
+        let earlier = (earlier_by_milliseconds > 0).then(|| {
+            let nanos = earlier_by_milliseconds.saturating_mul(1_000_000);
+            UnixNanos(wall_clock().0.saturating_sub(nanos))
+        });
         let (api, keys) = (&self.api, KeyRange { key, range_end });
         api.read_index().await?;
         let authorize = || {
@@ -67,7 +73,13 @@ impl RpcHandlers {
         };
         api.confirm_denial(Confirm::IfPossible, authorize).await?;
         let ended_after = Revision(ended_after.max(0) as u64);
-        let list = move |state: &State| (state.revision, list(state, &keys, ended_after));
+        let shows_users = api.authorize_watcher_list(caller, &keys).is_ok();
+        let list = move |state: &State| {
+            let revision_at = |time| revision_at(state, time).map_or(-1, |it| it.0 as i64);
+            let earlier_revision = earlier.map_or(0, revision_at);
+            let listing = list(state, &keys, ended_after, shows_users);
+            (state.revision, ListTrialsResponse { earlier_revision, ..listing })
+        };
         let (revision, response) = self.run_in_background(list).await?;
         Ok(ListTrialsResponse { header: self.header(revision), ..response })
     }
@@ -90,6 +102,7 @@ pub fn describe_trial(status: Option<&TrialStatus>) -> TrialResponse {
             response.set_state(state_of(&trial.outcome));
             response.revision = trial.revision.0 as i64;
             response.end_revision = trial.ended.0 as i64;
+            response.released_keys.clone_from(&trial.released.keys);
             match &trial.outcome {
                 TrialOutcome::Replaced(Some(user)) => response.successor.clone_from(user),
                 TrialOutcome::Overwritten(key) => response.key.clone_from(key),
@@ -97,7 +110,24 @@ pub fn describe_trial(status: Option<&TrialStatus>) -> TrialResponse {
             }
         }
     }
+    if let Some(released) = status.map(TrialStatus::released) {
+        response.released_count = released.count;
+        response.is_overwritten = released.has_other_value;
+    }
     response
+}
+
+/// Returns the revision that the store had at `time`, unless that has been compacted. The compacted
+/// revision counts as earlier if its time is unknown.
+fn revision_at(state: &State, time: UnixNanos) -> Option<Revision> {
+    let mut revision = state.revision;
+    while state.history_from(revision).next().is_some_and(|it| it.time > time)
+        && revision > state.compacted.max(Revision(1))
+    {
+        revision = Revision(revision.0 - 1);
+    }
+    let is_later = state.compacted_record().is_some_and(|record| record.time > time);
+    (revision > state.compacted || !is_later).then_some(revision)
 }
 
 fn state_of(outcome: &TrialOutcome) -> TrialState {
@@ -111,8 +141,15 @@ fn state_of(outcome: &TrialOutcome) -> TrialState {
     }
 }
 
-fn list(state: &State, keys: &KeyRange, ended_after: Revision) -> ListTrialsResponse {
-    let open = state.trials().open().map(|trial| ListedTrial {
+fn list(
+    state: &State,
+    keys: &KeyRange,
+    ended_after: Revision,
+    shows_users: bool,
+) -> ListTrialsResponse {
+    let open = state.trials().open().filter(|trial| trial.is_listed_with(keys));
+    let open = open.map(|trial| ListedTrial {
+        user: trial.author.clone().filter(|_| shows_users).unwrap_or_default(),
         id: trial.id.0,
         revision: trial.revision.0 as i64,
         keys: trial.keys_in(keys).cloned().collect(),
@@ -124,9 +161,10 @@ fn list(state: &State, keys: &KeyRange, ended_after: Revision) -> ListTrialsResp
         revisions: trial.undone.iter().map(|revision| revision.0 as i64).collect(),
     });
     ListTrialsResponse {
-        header: None,
         is_enabled: state.cluster_version() >= ClusterVersion::V0_10,
-        open: open.filter(|trial| !trial.keys.is_empty()).collect(),
+        releases_keys: state.releases_trial_keys(),
+        open: open.collect(),
         undone: undone.collect(),
+        ..ListTrialsResponse::default()
     }
 }

@@ -5,7 +5,10 @@ use callboard_common::named_watchers::{
 };
 use tokio::time::Instant;
 
-use crate::service::load::{clients::ClientKey, slow_log::LineLimit};
+use crate::{
+    service::load::{clients::ClientKey, slow_log::LineLimit},
+    types::Revision,
+};
 
 /// The statement in one request of a named watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,18 +89,19 @@ impl Confirmation {
             || self.process.as_ref().is_some_and(|process| process.is_unhealthy)
     }
 
-    /// Logs the rejection, if it is one.
-    pub fn log(&self, client: &ClientKey, limit: &LineLimit) {
-        let Some(reason) = self.rejection.as_ref().filter(|_| self.exit().is_none()) else {
+    /// Logs the rejection of the state at `revision`, if it is one. The reason is omitted, because it can
+    /// quote values.
+    pub fn log(&self, client: &ClientKey, revision: Option<Revision>, limit: &LineLimit) {
+        if self.rejection.is_none() || self.exit().is_some() {
             return;
-        };
+        }
         let Some(unlogged) = limit.admit("rejection", Instant::now()) else { return };
         let text = |text: &str| (!text.is_empty()).then(|| text.escape_debug().to_string());
         tracing::warn!(
             watcher = text(&self.name),
             user = text(&client.user),
             client = client.name().address,
-            reason = text(reason),
+            revision = revision.map(|revision| revision.0),
             unlogged,
             "a watcher rejects a change"
         );

@@ -14,6 +14,7 @@ mod footprint;
 pub mod kept;
 mod lease_change;
 mod membership;
+mod plain_writes;
 pub mod purges;
 pub mod reconfig;
 pub mod record;

@@ -105,9 +105,7 @@ impl State {
             {
                 TrackingError::UntrackedKey
             }
-            TrackingChange::Purge { key }
-                if self.trials().open().any(|trial| trial.previous.contains_key(key)) =>
-            {
+            TrackingChange::Purge { key } if self.trials().of_key(key).is_some() => {
                 TrackingError::OpenTrial
             }
             TrackingChange::Limit { bytes: 0 } => TrackingError::InvalidLimit,

@@ -2,7 +2,7 @@
 //! docs/internals/deployments.md.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -11,22 +11,23 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     footprint::Footprint,
-    record::{Action, Change, KeyRecord, RevisionRecord},
+    record::{KeyRecord, RevisionRecord},
 };
 use crate::{
     command::KeyRange,
+    storage::tree::{Item, Tree, tag_of_bytes},
     types::{Revision, TrialId, UnixNanos},
 };
 
 // These numbers decide what an entry does, so all releases must agree on them.
-/// The most open trials. Each write is compared with them.
+/// The most open trials.
 pub const OPEN_TRIALS_MAX: usize = 1024;
 /// The number of ended trials that are remembered.
 const ENDED_TRIALS_MAX: usize = 10_000;
 /// The size of a trial's key, without the key and its previous value.
 const KEY_BYTES: u64 = 128;
-/// The most bytes of a key that an outcome quotes.
-const QUOTED_BYTES_MAX: usize = 256;
+/// The total size of the released keys that ended trials remember, unless the last one has more.
+const RELEASED_BYTES_MAX: u64 = 4 << 20;
 
 /// The reason that a trial cannot be opened or changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +52,15 @@ pub enum TrialError {
     #[error("{OPEN_TRIALS_MAX} deployments are open already; wait for one of them")]
     TooMany,
     #[error(
+        "this user has as many open deployments as there is room left for; wait for one of them"
+    )]
+    TooManyOfUser,
+    #[error(
+        "a trial of a key with a v2 TTL requires cluster version 0.11; upgrade all members and run \
+         `callboard cluster-version raise`, or deploy without --revert-on-failure"
+    )]
+    V2TtlClusterVersion,
+    #[error(
         "the change would end a key's v2 TTL, which a revert cannot restore; keep the TTL, as \
          `put --ignore-lease` does, or deploy without --revert-on-failure"
     )]
@@ -71,6 +81,36 @@ pub struct Trial {
     pub renewals: u64,
     /// Its keys, with the versions that a revert restores. `None` if the key did not exist.
     pub previous: Arc<BTreeMap<Bytes, Option<KeyRecord>>>,
+    pub released: Arc<ReleasedKeys>,
+}
+
+/// The keys that plain writes have taken out of a trial, so that no revert restores them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasedKeys {
+    /// In the order of the writes. Empty once later trials have displaced the keys of an ended one.
+    pub keys: Vec<Bytes>,
+    pub count: u64,
+    /// Whether any of them has got another value than the trial's. The trial can then only fail.
+    pub has_other_value: bool,
+}
+
+impl ReleasedKeys {
+    /// Whether no key has been released.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+}
+
+/// The size that counts toward the quota, and the memory.
+type Cost = (u64, Footprint);
+
+/// Returns the cost of a trial's key.
+fn key_cost(key: &[u8], previous: Option<&KeyRecord>) -> Cost {
+    let footprint = Footprint {
+        other: KEY_BYTES + (size_of::<TrialKey>() + key.len()) as u64,
+        versions: previous.map_or(0, KeyRecord::memory_bytes),
+    };
+    (KEY_BYTES + previous.map_or(key.len(), KeyRecord::len) as u64, footprint)
 }
 
 impl Trial {
@@ -80,32 +120,25 @@ impl Trial {
         found.into_iter().flatten().map(|(key, _)| key)
     }
 
-    /// Returns the changes of a revision to its keys.
-    fn changes_in<'a>(&'a self, record: &'a RevisionRecord) -> Vec<&'a Change> {
-        if record.changes.len() > self.previous.len() {
-            let positions = |key: &Bytes| -> Vec<usize> {
-                record.positions_by_key(&KeyRange::one(key.clone())).collect()
-            };
-            return self
-                .previous
-                .keys()
-                .flat_map(positions)
-                .map(|at| &record.changes[at])
-                .collect();
-        }
-        record.changes.iter().filter(|change| self.previous.contains_key(change.key())).collect()
+    /// Whether a listing of `keys` includes it. Only that of all keys has a trial without any.
+    pub fn is_listed_with(&self, keys: &KeyRange) -> bool {
+        self.keys_in(keys).next().is_some() || (keys.is_open() && keys.contains(b"\0"))
     }
 
-    /// Returns the size that counts toward the quota, and the memory.
-    fn cost(&self) -> (u64, Footprint) {
-        let mut footprint = Footprint::default();
-        let mut bytes = 0;
-        for (key, previous) in &*self.previous {
-            footprint.other += KEY_BYTES + key.len() as u64;
-            footprint.versions += previous.as_ref().map_or(0, KeyRecord::memory_bytes);
-            bytes += KEY_BYTES + previous.as_ref().map_or(key.len(), KeyRecord::len) as u64;
+    /// Returns its size, which is about what a revert writes.
+    pub fn size_bytes(&self) -> u64 {
+        self.cost().0
+    }
+
+    fn cost(&self) -> Cost {
+        let held = self.previous.iter().map(|(key, previous)| key_cost(key, previous.as_ref()));
+        let released = self.released.keys.iter().map(|key| key_cost(key, None));
+        let mut total = Cost::default();
+        for (bytes, footprint) in held.chain(released) {
+            total.0 += bytes;
+            total.1 += footprint;
         }
-        (bytes, footprint)
+        total
     }
 }
 
@@ -121,7 +154,8 @@ pub enum TrialOutcome {
     Restored,
     /// A later deployment of this user has replaced it.
     Replaced(Option<String>),
-    /// A plain write has given this key another value. The other keys keep the trial's values.
+    /// At cluster version 0.10, a plain write has given this key another value. The other keys keep the
+    /// trial's values.
     Overwritten(Bytes),
 }
 
@@ -137,12 +171,38 @@ pub struct EndedTrial {
     pub ended: Revision,
     /// The revisions that had written the values which `ended` has undone. Empty if it has undone none.
     pub undone: Vec<Revision>,
+    /// Omitted if there are none, as in record format 5.
+    #[serde(default, skip_serializing_if = "ReleasedKeys::is_empty")]
+    pub released: ReleasedKeys,
+}
+
+/// A key of an open trial.
+#[derive(Clone, Debug)]
+struct TrialKey {
+    key: Bytes,
+    trial: TrialId,
+}
+
+impl Item for TrialKey {
+    type Key = [u8];
+    type Separator = Bytes;
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+    fn separator(&self) -> Bytes {
+        self.key.clone()
+    }
+    fn tag(key: &[u8]) -> u32 {
+        tag_of_bytes(key)
+    }
 }
 
 /// The trials of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Trials {
     open: BTreeMap<TrialId, Arc<Trial>>,
+    /// The keys of the open trials. Each belongs to one.
+    by_key: Tree<TrialKey>,
     /// The remembered trials that have ended, oldest first.
     ended: Arc<VecDeque<Arc<EndedTrial>>>,
     /// The size of the open trials.
@@ -161,6 +221,42 @@ impl Trials {
         self.open.get(&id)
     }
 
+    /// Returns the open trial that has a key.
+    pub fn of_key(&self, key: &[u8]) -> Option<TrialId> {
+        self.by_key.get(key).map(|entry| entry.trial)
+    }
+
+    /// Returns the keys of all open trials in a range.
+    pub(super) fn keys_in<'a>(&'a self, keys: &'a KeyRange) -> impl Iterator<Item = &'a Bytes> {
+        let found = keys.bounds().map(|(from, to)| self.by_key.range(from, to));
+        found.into_iter().flatten().map(|entry| &entry.key)
+    }
+
+    /// Returns the open trials whose keys a revision has changed, ordered by ID.
+    pub(super) fn changed_by(&self, record: &RevisionRecord) -> Vec<Arc<Trial>> {
+        let ids: BTreeSet<TrialId> = if record.changes.len() > self.by_key.len() {
+            let changed = self.by_key.iter().filter(|entry| record.change_of(&entry.key).is_some());
+            changed.map(|entry| entry.trial).collect()
+        } else {
+            record.changes.iter().filter_map(|change| self.of_key(change.key())).collect()
+        };
+        ids.into_iter().filter_map(|id| self.get(id).cloned()).collect()
+    }
+
+    /// Returns the size of the open trials, which counts toward the quota.
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    /// Whether a user has as many open trials as there is room left for, without those that are about to be
+    /// `replaced`. So one user can take at most half of the room.
+    pub fn is_share_exhausted(&self, user: &str, replaced: &[TrialId]) -> bool {
+        let replaced: BTreeSet<_> = replaced.iter().collect();
+        let staying = || self.open().filter(|trial| !replaced.contains(&trial.id));
+        let own = staying().filter(|trial| trial.author.as_deref() == Some(user)).count();
+        own > 0 && own >= OPEN_TRIALS_MAX.saturating_sub(staying().count())
+    }
+
     /// Returns the remembered trials that have ended, oldest first.
     pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Arc<EndedTrial>> + ExactSizeIterator {
         self.ended.iter()
@@ -175,9 +271,10 @@ impl Trials {
     /// Adds an open trial, or replaces the one with its ID.
     pub(crate) fn insert(&mut self, trial: Trial) {
         self.remove(trial.id);
-        let (bytes, footprint) = trial.cost();
-        self.size_bytes += bytes;
-        self.footprint += footprint;
+        self.add_cost(trial.cost());
+        for key in trial.previous.keys() {
+            self.by_key.insert(TrialKey { key: key.clone(), trial: trial.id });
+        }
         self.open.insert(trial.id, Arc::new(trial));
     }
 
@@ -198,29 +295,47 @@ impl Trials {
     ) {
         let Trial { id, revision, .. } = *trial;
         self.remove(id);
-        let author = trial.author.clone();
-        self.push_ended(EndedTrial { id, author, revision, outcome, ended, undone });
+        let (author, released) = (trial.author.clone(), ReleasedKeys::clone(&trial.released));
+        self.push_ended(EndedTrial { id, author, revision, outcome, ended, undone, released });
+        if !trial.released.is_empty() {
+            self.forget_old_released_keys();
+        }
     }
 
-    /// Ends the trials whose keys have got another value in a revision that is not a trial's own.
-    pub(crate) fn end_overwritten(self: &mut Arc<Trials>, record: &RevisionRecord) {
-        let touched = self.open().map(|trial| (trial, trial.changes_in(record)));
-        let touched = touched.filter(|(_, changes)| !changes.is_empty());
-        let (mut overwritten, mut updated) = (Vec::new(), Vec::new());
-        for (trial, changes) in touched {
-            if record.action == Action::Expire {
-                updated.push(without_expired_directory_keys(trial, &changes));
-            } else if let Some(change) = changes.into_iter().find(|it| has_other_value(it)) {
-                let key = &change.key()[..change.key().len().min(QUOTED_BYTES_MAX)];
-                overwritten.push((Arc::clone(trial), Bytes::copy_from_slice(key)));
+    /// Makes the revert of a key delete it, if it is on trial.
+    pub(super) fn forget_previous(&mut self, key: &[u8]) {
+        let previous = self.trial_mut(key).and_then(|trial| {
+            Arc::make_mut(&mut trial.previous).get_mut(key).and_then(Option::take)
+        });
+        self.add_cost(key_cost(key, None));
+        self.subtract_cost(key_cost(key, previous.as_ref()));
+    }
+
+    /// Takes a key out of its trial, if it is in one. `differs` says whether it has lost the trial's value.
+    pub(super) fn release(&mut self, key: &[u8], differs: bool) {
+        self.forget_previous(key);
+        let Some(trial) = self.trial_mut(key) else { return };
+        let removed = Arc::make_mut(&mut trial.previous).remove_entry(key);
+        let released = Arc::make_mut(&mut trial.released);
+        released.keys.extend(removed.map(|(key, _)| key));
+        released.count += 1;
+        released.has_other_value |= differs;
+        self.by_key.remove(key);
+    }
+
+    fn trial_mut(&mut self, key: &[u8]) -> Option<&mut Trial> {
+        let id = self.of_key(key)?;
+        self.open.get_mut(&id).map(Arc::make_mut)
+    }
+
+    /// Bounds the memory of the ended trials, which does not count toward the quota.
+    fn forget_old_released_keys(&mut self) {
+        let mut bytes = 0;
+        for (age, trial) in Arc::make_mut(&mut self.ended).iter_mut().rev().enumerate() {
+            bytes += trial.released.keys.iter().map(|key| key_cost(key, None).0).sum::<u64>();
+            if age > 0 && bytes > RELEASED_BYTES_MAX && !trial.released.keys.is_empty() {
+                Arc::make_mut(trial).released.keys = Vec::new();
             }
-        }
-        for trial in updated {
-            Arc::make_mut(self).insert(trial);
-        }
-        for (trial, key) in overwritten {
-            let outcome = TrialOutcome::Overwritten(key);
-            Arc::make_mut(self).end(&trial, outcome, record.revision, Vec::new());
         }
     }
 
@@ -234,10 +349,21 @@ impl Trials {
 
     fn remove(&mut self, id: TrialId) {
         if let Some(trial) = self.open.remove(&id) {
-            let (bytes, footprint) = trial.cost();
-            self.size_bytes -= bytes;
-            self.footprint -= footprint;
+            self.subtract_cost(trial.cost());
+            for key in trial.previous.keys() {
+                self.by_key.remove(key);
+            }
         }
+    }
+
+    fn add_cost(&mut self, (bytes, footprint): Cost) {
+        self.size_bytes += bytes;
+        self.footprint += footprint;
+    }
+
+    fn subtract_cost(&mut self, (bytes, footprint): Cost) {
+        self.size_bytes -= bytes;
+        self.footprint -= footprint;
     }
 }
 
@@ -256,22 +382,12 @@ impl TrialStatus {
             TrialStatus::Ended(trial) => trial.author.as_deref(),
         }
     }
-}
 
-fn has_other_value(change: &Change) -> bool {
-    change.before.as_ref().map(KeyRecord::value) != change.after.as_ref().map(KeyRecord::value)
-}
-
-/// Forgets the previous versions of keys that have expired with their v2 directory, because a revert
-/// would make them permanent.
-fn without_expired_directory_keys(trial: &Trial, expired: &[&Change]) -> Trial {
-    let mut trial = trial.clone();
-    for record in expired.iter().filter_map(|change| change.before.as_ref()) {
-        if record.lease.0 == 0
-            && let Some(previous) = Arc::make_mut(&mut trial.previous).get_mut(record.key())
-        {
-            *previous = None;
+    /// Returns the keys that plain writes have taken out of the trial.
+    pub fn released(&self) -> &ReleasedKeys {
+        match self {
+            TrialStatus::Open(trial) => &trial.released,
+            TrialStatus::Ended(trial) => &trial.released,
         }
     }
-    trial
 }

@@ -85,6 +85,7 @@ impl<'a> V3WriteTxn<'a> {
 
     /// Deletes keys. Returns their number, and the keys themselves if requested.
     pub(super) fn delete_range(&mut self, delete: &V3DeleteRange) -> (u64, Vec<KeyRecord>) {
+        self.state.release_deleted_range(&delete.keys);
         let records: SmallVec<KeyRecord, 1> = match delete.keys.bounds() {
             None => return (0, Vec::new()),
             Some(_) if delete.keys.is_one() => {

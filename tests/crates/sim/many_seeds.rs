@@ -180,6 +180,6 @@ fn deployments_keep_their_promises_under_faults() {
     let failures: Vec<_> =
         (0..seeds).filter_map(|seed| deployments::run(seed, &mut stats).err()).take(10).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let endings = [stats.accepted, stats.rejected, stats.replaced, stats.expired];
+    let endings = [stats.accepted, stats.rejected, stats.replaced, stats.expired, stats.released];
     assert!(endings.iter().all(|count| *count > seeds / 20), "too rare: {stats:?}");
 }

@@ -7,7 +7,7 @@ use std::{
 
 use callboard_common::{activity::WatchersReport, named_watchers::NamedWatcher};
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 use test_support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
@@ -257,5 +257,53 @@ fn names_and_reasons_are_bounded_and_stay_text() {
     let _held = hold(addr, &format!("/kv/a?wait&etag=0&watcher=w&rejected={reason}"));
     expect(addr, "", &format!("w=rejected:a\x1b\n{}", "ä".repeat(254)));
     let log = poll(SETTLE, || Some(server.log()).filter(|log| log.contains("rejects a change")));
-    assert!(log.is_some_and(|log| log.contains("u{1b}") && !log.contains('\x1b')));
+    // A reason can quote values.
+    assert!(log.is_some_and(|log| !log.contains("u{1b}") && !log.contains(['\x1b', 'ä'])));
+}
+
+#[test]
+fn a_rejection_is_logged_with_its_revision_and_reported_with_the_last_applied_one() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    for value in ["good", "bad", "worse"] {
+        put(addr, "/kv/a", value);
+    }
+    get(addr, "/kv/a?prefix&wait&since=2&watcher=w");
+    let _held = hold(addr, "/kv/a?prefix&wait&since=4&watcher=w&rejected=secret");
+    expect(addr, "", "w=rejected:secret");
+    assert_eq!(json_of(&get(addr, "/watchers"))["named"]["watchers"][0]["applied_revision"], 2);
+    let is_rejection = |line: &&str| line.contains("rejects a change");
+    let line = poll(SETTLE, || server.log().lines().find(is_rejection).map(str::to_owned)).unwrap();
+    assert!(line.replace("\":", "=").contains("revision=4") && !line.contains("secret"), "{line}");
+}
+
+#[test]
+fn a_poller_does_not_confirm_for_one_with_the_same_name_at_another_address() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    let poll_from = |address: &str, since: u64| {
+        let mut stream = TcpStream::connect(addr).unwrap();
+        let target = format!("/kv/a?prefix&wait&since={since}&watcher=w");
+        let headers = format!("Host: localhost\r\nX-Forwarded-For: {address}");
+        write!(stream, "GET {target} HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
+        stream
+    };
+    let wait_for_open_polls = |count: usize| {
+        let is_open = |watcher: &&Value| watcher["state"] == "open";
+        let open = || {
+            let report = json_of(&get(addr, "/watchers"));
+            report["watchers"].as_array().unwrap().iter().filter(is_open).count()
+        };
+        assert!(poll(SETTLE, || (open() == count).then_some(())).is_some());
+    };
+    put(addr, "/kv/a", "1");
+    let _first = [poll_from("10.0.0.1", 2), poll_from("10.0.0.2", 2)];
+    wait_for_open_polls(2);
+    put(addr, "/kv/a", "2");
+    wait_for_open_polls(0);
+    let _quick = poll_from("10.0.0.1", 3);
+    wait_for_open_polls(1);
+    assert_eq!(states_in(&get(addr, "/watchers?revision=3")), "w=pending");
+    let _slow = poll_from("10.0.0.2", 3);
+    expect(addr, "revision=3", "w=applied");
 }

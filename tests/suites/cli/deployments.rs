@@ -158,10 +158,11 @@ fn a_concurrent_change_is_neither_overwritten_nor_taken_for_success() {
         write(&server, "hook", &format!("{BINARY} put /app/size other"));
         let before = revision(&server);
         let apply = "apply app.yaml /app/ --applied-by=1 --revert-on-failure";
-        // The rest of the error depends on whether the job first sees the verdict or the trial's end.
-        expect(&server, apply, 1, &["not reverted: /app/size"]);
-        assert_eq!(folder(&server), format!("color {color} size other"));
-        assert_eq!(revision(&server), before + 2);
+        // The rest of the error depends on whether the job first sees the verdict or the write.
+        expect(&server, apply, 1, &["not reverted: /app/size", "values of all other keys"]);
+        assert_eq!(folder(&server), "color green size other");
+        assert_eq!(revision(&server), before + 3);
+        eventually(|| (read(&server, "out") == "color green\n").then_some(()).ok_or("not green"));
     }
 }
 

@@ -220,6 +220,20 @@ fn the_program_keeps_running_during_the_shutdown_delay() {
 }
 
 #[test]
+fn an_instance_that_has_deregistered_skips_the_shutdown_delay() {
+    let server = Server::start(&[]);
+    let mut running = register(
+        &server,
+        &["--shutdown-delay=10m", "--check-command=! test -e sick", "--check-interval=1s"],
+    );
+    running.wait_for_line("registered");
+    std::fs::write(server.dir().join("sick"), "").unwrap();
+    running.wait_for_line("deregistered");
+    running.signal(Signal::TERM);
+    assert_eq!(running.wait_exit().code(), Some(0));
+}
+
+#[test]
 fn edits_are_undone_with_and_without_read_permission() {
     let server = Server::start(&["--bcrypt-cost=4"]);
     let as_root = |command: &str| {

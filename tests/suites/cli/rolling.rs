@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use test_support::{process::Process, server::Server};
 
 use crate::{
+    deployments::revision,
     harness::{eventually, run_line, succeed, write_script},
     running,
     verdicts::{expect_end, start_logged},
@@ -195,6 +196,30 @@ fn a_rejection_outlives_its_instance_until_the_keys_are_written() {
         assert_eq!(fleet.tried("blue", 2), queue[1..]);
         wait_for_len(0, || succeed(&fleet.server, "get /locks/ --prefix").stdout.into_bytes());
     }
+}
+
+#[test]
+fn an_instance_that_starts_without_a_cache_avoids_a_rejected_change() {
+    let fleet = Fleet::of_programs();
+    let queue = fleet.stop_at_bad_color();
+    let start = |name: &str| {
+        let options = format!("--restart --watcher={name} --rolling-lock=/locks/web");
+        let line = format!("run /app/ {options} -- ./program {name}");
+        running::start(&fleet.server, &line.split(' ').collect::<Vec<_>>())
+    };
+    let first = start("d");
+    first.wait_for_line("has rejected the current keys; starting ./program with the last good");
+    assert!(fleet.tried("green", 2).contains(&"d".to_owned()));
+
+    succeed(&fleet.server, &format!("compaction {}", revision(&fleet.server)));
+    let second = start("e");
+    second.wait_for_line("have been compacted; waiting until the keys are written");
+    fleet.put("blue");
+    eventually(|| {
+        let journal = fleet.journal();
+        if journal.contains(&("e".into(), "blue".into())) { Ok(()) } else { Err(journal) }
+    });
+    assert_eq!(fleet.tried("bad", 1), queue[..1]);
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Trials, in which the cluster holds a deployment, and the health checks that decide them.
 
-use std::fs;
+use std::{fs, net::TcpListener};
 
-use test_support::{cluster::Cluster, http::Request};
+use rustix::process::Signal;
+use test_support::{cluster::Cluster, http::Request, process::Process};
 
 use crate::{
     deployments::{
-        expect, folder, revision, start_named, start_render, start_server, wait_for_state, write,
+        expect, folder, revision, start_named, start_render, start_server, wait_for_state, words,
+        write,
     },
     harness::{BINARY, eventually, prepared, restore_from, run_line, write_script},
     running,
@@ -67,13 +69,11 @@ fn a_later_job_replaces_a_trial_at_once_and_inherits_its_way_back() {
 }
 
 #[test]
-fn a_restore_reverts_an_open_trial_and_other_commands_refuse_to_ignore_it() {
+fn a_restore_reverts_an_open_trial_and_a_purge_refuses_to_ignore_it() {
     let mut server = start_server(&[]);
     expect(&server, "track /app/", 0, &[]);
     let mut job = start_logged(&server, "job", &format!("put /app/color blue {DEPLOY}"));
     wait_for_log(&job, "OK");
-    write(&server, "app.yaml", "{color: blue, size: 2}");
-    expect(&server, "apply app.yaml /app/", 1, &["/app/color is on trial", "--applied-by"]);
     expect(&server, "track --purge /app/color -y", 1, &["deployment"]);
     expect(&server, "snapshot save state.db", 0, &[]);
     job.kill();
@@ -81,6 +81,68 @@ fn a_restore_reverts_an_open_trial_and_other_commands_refuse_to_ignore_it() {
     assert!(restored.stderr.contains("revision 3 was not confirmed yet"), "{restored:?}");
     restore_from(&mut server, "state.db");
     assert_eq!(folder(&server), "color green size 1");
+}
+
+#[test]
+fn a_plain_apply_takes_the_keys_that_match_its_file_out_of_a_trial() {
+    let server = start_server(&[]);
+    let _render = start_render(&server);
+    write(&server, "app.yaml", "{color: bad, db: {host: b, port: 2}, new: 1}");
+    expect(&server, "put /app/db/old 1", 0, &[]);
+    let mut job = start_held(&server, &format!("apply app.yaml /app/ --prune {DEPLOY}"));
+    write(&server, "db.yaml", "{host: b, port: 2}");
+    let notes = ["/app/db/host, /app/db/old, /app/db/port out of an open trial", "no differences"];
+    expect(&server, "apply db.yaml /app/db/ --prune", 0, &notes);
+    write(&server, "new.yaml", "{new: 1}");
+    expect(&server, "import new.yaml /app/", 0, &["/app/new out of an open trial"]);
+    release(&server);
+    expect_end(
+        &mut job,
+        1,
+        "not reverted: /app/db/host, /app/db/old, /app/db/port, /app/new, which",
+    );
+    assert_eq!(folder(&server), "color green db/host b db/port 2 new 1 size 1");
+}
+
+#[test]
+fn a_plain_apply_finds_the_trials_of_a_user_who_may_access_only_the_keys_of_its_file() {
+    let server = start_server(&["--bcrypt-cost=4"]);
+    for line in [
+        "user add root:root",
+        "user add ann:ann",
+        "role add web",
+        "role grant-permission web readwrite /app/color",
+        "role grant-permission web readwrite /app/size",
+        "user grant-role ann web",
+        "auth enable",
+    ] {
+        expect(&server, line, 0, &[]);
+    }
+    let job =
+        start_logged(&server, "job", &format!("--user=root:root put /app/color blue {DEPLOY}"));
+    wait_for_log(&job, "OK");
+    write(&server, "app.yaml", "{color: blue, size: 1}");
+    expect(&server, "--user=ann:ann apply app.yaml /app/", 0, &["/app/color out of an open trial"]);
+}
+
+#[test]
+fn a_job_that_starts_during_an_outage_does_not_overwrite_a_later_change() {
+    let server = start_server(&[]);
+    // This address accepts the job's connection and never responds.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("{},{}", silent.local_addr().unwrap(), server.client_addr());
+    let line = "put /app/color blue --applied-by=1 --timeout=1s";
+    let mut job = prepared(BINARY, &server, &words(line));
+    let log = server.dir().join("job.log");
+    let mut job = Process::spawn_logged(job.env("ETCDCTL_ENDPOINTS", endpoints), log);
+    let _connection = silent.accept().unwrap();
+    job.signal(Signal::STOP);
+    expect(&server, "del /app/color", 0, &[]);
+    expect(&server, "put /timer 1 --ttl=3", 0, &[]);
+    eventually(|| expect(&server, "get /timer", 0, &[]).is_empty().then_some(()).ok_or("exists"));
+    job.signal(Signal::CONT);
+    expect_end(&mut job, 1, "/app/color was modified concurrently");
+    assert_eq!(folder(&server), "size 1");
 }
 
 /// Is healthy unless its color is `sick`, or the file `broken` exists.

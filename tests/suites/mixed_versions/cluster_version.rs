@@ -160,3 +160,23 @@ fn the_previous_release_keeps_a_token_revoked_at_the_lowest_version() {
         assert_eq!(post(&server, "auth/user/list", Some(token), json!({})).status(), status);
     }
 }
+
+#[test]
+fn what_a_trial_cannot_hold_at_version_0_10_is_rejected_until_the_raise() {
+    let mut server = previous_member_at("0.10");
+    wait_for(&server, "cluster-version status", "is 0.10");
+    server.kill();
+    server.set_binary(Path::new(CURRENT));
+    server.restart();
+    let send = |request: Request| server.client().send(&request).unwrap().status();
+    assert_eq!(send(Request::new("PUT", "/v2/keys/ttl?value=1&ttl=600")), 201);
+    let deployment = "put /ttl 2 --ignore-lease --applied-by=1 --revert-on-failure --timeout=1s";
+    expect(&server, deployment, "requires cluster version 0.11");
+    let trial = json!({"id": 1, "writes": [{"key": "L2FwcC9h", "value": "Mg=="}]});
+    assert_eq!(send(Request::new("POST", "/v3/trials/open").body(trial.to_string())), 200);
+    fs::write(server.dir().join("app.yaml"), "a: 2").unwrap();
+    let apply = format!("apply {} /app/", server.dir().join("app.yaml").display());
+    expect(&server, &apply, "/app/a is on trial");
+    wait_for(&server, "cluster-version raise --yes", "is 0.11");
+    expect(&server, deployment, "reverted: revision");
+}

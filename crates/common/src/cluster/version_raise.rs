@@ -5,7 +5,8 @@ const EFFECTS: [(u16, &str); 2] = [
     (10, "enables `--revert-on-failure`"),
     (
         11,
-        "makes the continuous backup record its history, and makes a job that copies \
+        "keeps a plain write from canceling the revert of a deployment's other keys, makes the \
+         continuous backup record its history, and makes a job that copies \
          `member/snap/db` fail instead of saving no data",
     ),
 ];

@@ -11,20 +11,18 @@ use std::{
 use bytes::Bytes;
 use callboard_client::{
     context::Context, error::CommandError, input::arguments::to_bytes, output::shown,
-    rpc::server_error::ServerErrorKind,
 };
 
 use super::deployment::DeploymentArgs;
 use crate::{
     cluster::delivery::{DeliveryWait, key_parameter, prefix_parameter},
-    deployment::{
-        Change, DeployedKeys, Scope, current_revision, deploy, list_trials, procedure::PlanKind,
-    },
+    deployment::{Change, DeployedKeys, Scope, current_revision, deploy, procedure::PlanKind},
     documents::source::{self, SourceOptions},
     keys::{
         changes::{self, PendingWrite, PlannedChange},
-        folders::{folder_prefix, range_of},
+        folders::folder_prefix,
         kept,
+        on_trial::NamedKeys,
         transactions::{OPERATIONS_MAX, read_keys},
         writer::{OnConflict, warn_of_split},
     },
@@ -94,10 +92,8 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
         let scope = Scope::Folder(wanted.watched_folder()?);
         return Box::pin(deploy(context, policy, scope, wanted)).await;
     }
-    let changes = wanted.find_changes().await?;
-    if !args.dry_run {
-        wanted.check_no_trial(&changes).await?;
-    }
+    let changes =
+        if args.dry_run { wanted.find_changes().await? } else { wanted.find_writes().await? };
     if changes.is_empty() {
         context.note("no differences");
         return if wait_for_watchers { Box::pin(wanted.wait_unchanged()).await } else { Ok(()) };
@@ -112,6 +108,11 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     }
     let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
     wanted.confirm(&changes).await?;
+    if summary.total() == 0 {
+        pending.write().await?.check()?;
+        context.note("no differences");
+        return if wait_for_watchers { Box::pin(wanted.wait_unchanged()).await } else { Ok(()) };
+    }
     let keys = covering_parameter(changes.iter().map(|change| &change.key));
     let wait = if wait_for_watchers {
         Some(DeliveryWait::before_write(context, options, &keys).await?)
@@ -158,35 +159,12 @@ impl Wanted<'_> {
         Ok(changes)
     }
 
-    /// Fails if a key matches the file only because of a trial that would outlast `changes`, since the
-    /// cluster may yet revert that.
-    async fn check_no_trial(&self, changes: &[PlannedChange]) -> Result<(), CommandError> {
-        let keys = self.entries.iter().map(|(key, _)| key).chain(&self.pruned);
-        let Some((first, last)) = keys.clone().min().zip(keys.max()) else { return Ok(()) };
-        let range = range_of(&common_folder(first, last));
-        let listing = match list_trials(self.context, &range, i64::MAX).await {
-            // The user may have access only to the keys of the file.
-            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => None,
-            listing => listing?,
-        };
-        let is_changed = |key: &Bytes| changes.binary_search_by(|it| it.key.cmp(key)).is_ok();
-        let is_named = |key: &&Bytes| {
-            self.entries.binary_search_by(|(it, _)| it.cmp(key)).is_ok() || self.is_pruned(key)
-        };
-        for trial in listing.unwrap_or_default().open {
-            if let Some(key) = trial.keys.iter().find(is_named)
-                && !trial.keys.iter().any(is_changed)
-            {
-                let message = format!(
-                    "{} is on trial since revision {}, and may be reverted",
-                    shown(key),
-                    trial.revision
-                );
-                let hint = "nothing was written; wait for that deployment, or replace it with --applied-by";
-                return Err(CommandError::failure(message).with_hint(hint));
-            }
-        }
-        Ok(())
+    /// Like `find_changes`, but also writes the keys that match the file only because of a trial.
+    async fn find_writes(&self) -> Result<Vec<PlannedChange>, CommandError> {
+        let Wanted { context, entries, pruned, .. } = self;
+        let keys =
+            NamedKeys { context, entries, pruned, is_pruned: |key: &[u8]| self.is_pruned(key) };
+        Box::pin(keys.find_writes(async || self.find_changes().await)).await
     }
 
     /// On a terminal, suggests `track` and prompts. Returns whether it has prompted.
@@ -272,6 +250,11 @@ impl Change for Wanted<'_> {
         } else {
             PlanKind::Atomic
         };
+        // A split change cannot replace a trial.
+        if kind == PlanKind::Split && !self.args.deployment.revert_on_failure {
+            changes =
+                Some(self.find_writes().await?).filter(|it| !it.is_empty()).unwrap_or(changes);
+        }
         let changed: BTreeSet<_> = changes.iter().map(|change| &change.key).collect();
         let unchanged = self.entries.iter().filter(|(key, _)| !changed.contains(key));
         let unchanged = unchanged.cloned().collect();

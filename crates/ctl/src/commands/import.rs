@@ -9,6 +9,7 @@ use crate::{
     keys::{
         changes::{self, PendingWrite},
         folders::folder_prefix,
+        on_trial::NamedKeys,
         writer::OnConflict,
     },
 };
@@ -45,7 +46,9 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError
         return Err(CommandError::input(format!("{} has no keys", source::display_name(path))));
     }
     let count = entries.len();
-    let changes = changes::to_write(context, entries).await?;
+    let keys = NamedKeys { context, entries: &entries, pruned: &[], is_pruned: |_: &[u8]| false };
+    let differences = async || changes::to_write(context, entries.clone()).await;
+    let changes = Box::pin(keys.find_writes(differences)).await?;
     let summary = changes::summary(&changes);
     let pending = PendingWrite::prepare(context, &changes, OnConflict::Overwrite).await?;
     if summary.changed > 1 && !args.yes {

@@ -136,7 +136,8 @@ fn describe_trial(
     let user = if user.is_empty() { String::new() } else { format!(" by {}", one_line(user)) };
     let age = format_duration(Duration::from_secs(*age_seconds as u64));
     let more = if *keys > 1 { format!(" and {} more", keys - 1) } else { String::new() };
-    format!("On trial for {age}: revision {revision}{user}, with {}{more}.", shown_key(first_key))
+    let first = if *keys == 0 { "no keys".to_owned() } else { shown_key(first_key) };
+    format!("On trial for {age}: revision {revision}{user}, with {first}{more}.")
 }
 
 /// The result of `watchers`.

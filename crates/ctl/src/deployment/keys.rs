@@ -1,11 +1,13 @@
 //! Compares the keys of a deployment with the store.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::{
-        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+        api::{callboardpb::ChangesRequest, etcdserverpb::RangeRequest, mvccpb::KeyValue},
         server_error::ServerErrorKind,
     },
 };
@@ -13,8 +15,12 @@ use callboard_client::{
 use super::procedure::Inspection;
 use crate::keys::{
     changes::PlannedChange,
+    range::NO_END,
     transactions::{OPERATIONS_MAX, read_keys},
 };
+
+/// The number of changes that are read at once from the history.
+const PAGE_CHANGES: i64 = 100;
 
 /// The keys of a deployment. There is at least one.
 #[derive(Clone, Default)]
@@ -42,6 +48,41 @@ impl DeployedKeys {
     pub fn mod_revisions(&self) -> Vec<(Bytes, i64)> {
         let of_change = |it: &PlannedChange| (it.key.clone(), mod_revision(it.before.as_ref()));
         self.changes.iter().map(of_change).collect()
+    }
+
+    /// Returns each change after `since` to a key that it changes, as far as the user may read the history
+    /// of `scope`. Unlike the mod revisions, these show deletions, and changes that a revert has followed.
+    pub async fn changes_since(
+        &self,
+        context: &Context,
+        scope: &RangeRequest,
+        since: i64,
+    ) -> Result<Vec<(Bytes, i64)>, CommandError> {
+        let own: BTreeSet<_> = self.changes.iter().map(|change| &change.key).collect();
+        let prefix = !scope.range_end.is_empty();
+        let key = if scope.key == NO_END && prefix { Bytes::new() } else { scope.key.clone() };
+        let mut request = ChangesRequest { key, prefix, limit: PAGE_CHANGES, ..<_>::default() };
+        let mut found = Vec::new();
+        loop {
+            let page = match context.call(request.clone()).await {
+                Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+                    return Ok(found);
+                }
+                page => page?,
+            };
+            for change in page.changes {
+                let KeyValue { key, mod_revision, .. } = change.kv.unwrap_or_default();
+                if mod_revision <= since {
+                    return Ok(found);
+                }
+                (request.before_revision, request.before_position) =
+                    (mod_revision, change.position);
+                found.extend(own.contains(&key).then_some((key, mod_revision)));
+            }
+            if !page.more {
+                return Ok(found);
+            }
+        }
     }
 
     /// Reads the keys, and compares them with the wanted values and with their state at the plan.

@@ -8,6 +8,7 @@ mod signals;
 mod trial;
 
 use std::{
+    collections::BTreeSet,
     ops::RangeInclusive,
     time::{Duration, Instant},
 };
@@ -27,12 +28,9 @@ use callboard_client::{
 };
 use tokio::time::{sleep_until, timeout};
 
-pub(crate) use self::{
-    keys::{DeployedKeys, current_revision},
-    trial::list as list_trials,
-};
+pub(crate) use self::keys::{DeployedKeys, current_revision};
 use self::{
-    procedure::{Event, Plan, PlanKind, Policy, Procedure, Report, ReportQuery, Step},
+    procedure::{Event, LATE_START, Plan, PlanKind, Policy, Procedure, Report, ReportQuery, Step},
     signals::Cancellation,
     trial::{Replacement, TrialClient},
 };
@@ -41,7 +39,7 @@ use crate::{
         activity::ActivityClient,
         delivery::{key_parameter, prefix_parameter},
     },
-    keys::folders::range_of,
+    keys::{folders::range_of, on_trial::list_trials},
 };
 
 /// How long a brief survey may take. A denial arrives sooner, but a member may take longer to report.
@@ -83,6 +81,7 @@ pub(crate) async fn deploy(
     scope: Scope,
     change: impl Change,
 ) -> Result<(), CommandError> {
+    let started = Instant::now();
     let (client, trial) = (ActivityClient::new(context).await?, TrialClient::new(context));
     let (selection, range) = match scope {
         Scope::Key(key) => (key_parameter(&key), RangeRequest { key, ..RangeRequest::default() }),
@@ -95,6 +94,7 @@ pub(crate) async fn deploy(
         selection,
         range,
         change,
+        started,
         since: None,
         kind: PlanKind::default(),
         keys: DeployedKeys::default(),
@@ -131,7 +131,8 @@ struct Executor<'a, C> {
     selection: String,
     range: RangeRequest,
     change: C,
-    /// The revision at which the first plan began.
+    started: Instant,
+    /// The revision of the store at the start.
     since: Option<i64>,
     /// What the last plan would write, its keys, and the trials that it would replace.
     kind: PlanKind,
@@ -222,23 +223,34 @@ impl<C: Change> Executor<'_, C> {
         let context = self.context;
         let revision_of =
             |listing: &ListTrialsResponse| listing.header.unwrap_or_default().revision;
-        let before = trial::list(context, &self.range, i64::MAX).await?;
+        let before = list_trials(context, &self.range, i64::MAX).await?;
+        if self.since.is_none() && self.started.elapsed() > LATE_START {
+            self.since = trial::revision_at_start(context, &self.range, self.started).await?;
+        }
         (self.kind, self.keys) = self.change.plan(rewrites).await?;
         let began = match &before {
             Some(listing) => revision_of(listing),
             None => self.keys.revision(context).await?,
         };
         let since = *self.since.get_or_insert(began);
+        let mut later_changes = Vec::new();
+        if since != began && !self.keys.changes.is_empty() {
+            later_changes = self.keys.changes_since(context, &self.range, since).await?;
+        }
         // The trials are listed last, so that none is missed whose values the plan has read.
-        let listing = trial::list(context, &self.range, since).await?.unwrap_or_default();
+        let listing = list_trials(context, &self.range, since).await?.unwrap_or_default();
         self.replacement = Replacement::default();
         if self.kind != PlanKind::Split && !self.keys.is_unconditional {
             let is_pruned = |key: &[u8]| self.change.is_pruned(key);
             self.replacement = Replacement::find(context, &listing, &self.keys, is_pruned).await?;
         }
         let reverts = listing.undone.iter().filter(|trial| trial.state() != TrialState::Replaced);
+        let reverted: BTreeSet<_> = reverts.clone().flat_map(|trial| &trial.revisions).collect();
+        later_changes.retain(|(_, revision)| !reverted.contains(revision));
         Ok(Plan {
             kind: self.kind,
+            started: (since != began).then_some(since),
+            later_changes,
             began,
             revision: revision_of(&listing).max(began),
             changed: self.keys.mod_revisions(),

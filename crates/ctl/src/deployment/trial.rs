@@ -1,10 +1,10 @@
-//! Lists the trials that concern a plan, and opens, renews and ends the plan's own.
+//! Finds the trials that a plan replaces, and opens, renews and ends the plan's own.
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
     hash::{BuildHasher as _, RandomState},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -28,14 +28,25 @@ use crate::keys::{changes::PlannedChange, extension::call_extension, transaction
 /// How long a renewal may take. The next one tries another member, so several fit before the deadline.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lists the trials of a range. `None` if the member runs a release without trials.
-pub async fn list(
+/// Returns the revision that the store had when the job `started`. `None` from release 0.10.0.
+pub async fn revision_at_start(
     context: &Context,
     scope: &RangeRequest,
-    ended_after: i64,
-) -> Result<Option<ListTrialsResponse>, CommandError> {
-    let (key, range_end) = (scope.key.clone(), scope.range_end.clone());
-    call_extension(context, ListTrialsRequest { key, range_end, ended_after }).await
+    started: Instant,
+) -> Result<Option<i64>, CommandError> {
+    let request = ListTrialsRequest {
+        key: scope.key.clone(),
+        range_end: scope.range_end.clone(),
+        ended_after: i64::MAX,
+        earlier_by_milliseconds: started.elapsed().as_millis() as u64,
+    };
+    let revision = call_extension(context, request).await?.unwrap_or_default().earlier_revision;
+    if revision < 0 {
+        let message = "cannot tell whether the keys have changed since this job started, because \
+                       the history has been compacted";
+        return Err(CommandError::failure(message).with_hint("nothing was written"));
+    }
+    Ok((revision > 0).then_some(revision))
 }
 
 /// The open trials that a plan replaces.

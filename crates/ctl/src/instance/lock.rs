@@ -93,6 +93,11 @@ impl<'a> RollingLock<'a> {
         }
     }
 
+    /// Reads the attempts under the lock.
+    pub async fn read_attempts(&self) -> Result<Vec<StoredAttempt>, CommandError> {
+        self.attempts.read_once().await
+    }
+
     /// Carries out the engine's effects on the lock.
     pub async fn serve<C: Clone + PartialEq>(&self, link: &Link<C>) -> ! {
         tokio::select! {

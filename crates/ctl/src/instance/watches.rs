@@ -79,9 +79,13 @@ impl<'a, C: Clone + PartialEq> Watches<'a, C> {
             let Ok(update) = timeout(PROGRESS_INTERVAL, next).await else { continue };
             let error = match update {
                 Ok(WatchUpdate::Response(response)) if !response.canceled => {
-                    let last = response.events.last().and_then(|event| event.kv.as_ref());
-                    let revision = Some(last.map_or(0, |key| key.mod_revision));
-                    self.link.handle(Input::Changed { revision });
+                    let keys = response.events.iter().filter_map(|event| event.kv.as_ref());
+                    let mut revisions: Vec<_> = keys.map(|key| key.mod_revision).collect();
+                    revisions.dedup();
+                    revisions.resize(revisions.len().max(1), 0);
+                    for revision in revisions {
+                        self.link.handle(Input::Changed { revision: Some(revision) });
+                    }
                     continue;
                 }
                 Ok(WatchUpdate::Response(response)) if response.compact_revision == 0 => {

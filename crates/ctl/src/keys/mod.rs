@@ -17,6 +17,7 @@ pub(crate) mod lease_ids;
 pub(crate) mod lease_session;
 pub mod lifetime;
 pub(crate) mod lock_queue;
+pub(crate) mod on_trial;
 pub(crate) mod range;
 mod readable;
 pub(crate) mod reversal;

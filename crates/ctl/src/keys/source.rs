@@ -40,6 +40,8 @@ pub struct RangeReader<'a> {
     context: &'a Context,
     record: CachedKeys,
     is_cached: bool,
+    /// Whether it reads the cluster's history.
+    is_historical: bool,
     /// Whether a member without a leader has served any of them.
     is_stale: bool,
 }
@@ -50,9 +52,9 @@ impl RangeReader<'_> {
         self.record.revision
     }
 
-    /// Whether the keys come from the cache.
-    pub fn is_cached(&self) -> bool {
-        self.is_cached
+    /// Whether the keys come from the cache or the history, and so may be outdated.
+    pub fn is_earlier(&self) -> bool {
+        self.is_cached || self.is_historical
     }
 
     /// Returns the version of the keys that have been read.
@@ -212,6 +214,17 @@ impl<'a> KeySource<'a> {
         work(&mut self.cache_reader(record)).await.ok()
     }
 
+    /// Runs `work` on the keys as they were at `revision`. They are not cached.
+    pub async fn read_at<T>(
+        &self,
+        revision: i64,
+        work: impl AsyncFn(&mut RangeReader<'a>) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        let mut reader = RangeReader { is_historical: true, ..self.cluster_reader() };
+        reader.record.revision = revision;
+        Box::pin(work(&mut reader)).await
+    }
+
     /// Keeps the cache fresh. Returns only if the keys have come from it, once a member responds.
     pub async fn maintain_cache(&mut self) {
         if self.is_cached() { self.wait_for_member().await } else { self.keep_fresh().await }
@@ -283,11 +296,12 @@ impl<'a> KeySource<'a> {
 
     fn cluster_reader(&self) -> RangeReader<'a> {
         let record = self.cache.as_ref().map_or_default(CacheFile::start_record);
-        RangeReader { context: self.context, record, is_cached: false, is_stale: false }
+        RangeReader { is_cached: false, ..self.cache_reader(record) }
     }
 
     fn cache_reader(&self, record: CachedKeys) -> RangeReader<'a> {
-        RangeReader { context: self.context, record, is_cached: true, is_stale: false }
+        let context = self.context;
+        RangeReader { context, record, is_cached: true, is_historical: false, is_stale: false }
     }
 
     /// Writes the cache. A failure is only a warning, because the command has its keys.

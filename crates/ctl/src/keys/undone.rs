@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use callboard_client::{
     context::Context,
     error::CommandError,
-    rpc::api::callboardpb::{ListTrialsRequest, TrialState, UndoneTrial},
+    rpc::api::{
+        callboardpb::{ListTrialsRequest, TrialState, UndoneTrial},
+        etcdserverpb::RangeRequest,
+    },
 };
 
 use super::{comparison::ChangedKey, extension::call_extension, history::HistoryTarget};
@@ -21,8 +24,8 @@ impl UndoneTrials {
         target: &HistoryTarget,
         ended_after: i64,
     ) -> Result<UndoneTrials, CommandError> {
-        let range = target.range();
-        let request = ListTrialsRequest { key: range.key, range_end: range.range_end, ended_after };
+        let RangeRequest { key, range_end, .. } = target.range();
+        let request = ListTrialsRequest { key, range_end, ended_after, ..<_>::default() };
         Ok(UndoneTrials(call_extension(context, request).await?.unwrap_or_default().undone))
     }
 

@@ -166,7 +166,8 @@ pub struct StoreEngine {
 const FREE_PER_TICK: usize = 2000;
 
 /// The growth of the history at which a batch is interrupted to free compacted revisions. The size
-/// of the entries does not limit it: a refresh of a few bytes copies a whole value.
+/// of the entries does not limit it: a refresh of a few bytes copies a whole value. The same limit
+/// applies to the values that the reverts of trials copy.
 const BATCH_GROWTH_BYTES_MAX: u64 = 4 << 20;
 
 /// The maximum number of revisions replayed to a new subscription. A subscriber that is
@@ -262,10 +263,14 @@ impl StoreEngine {
         effects.push(StoreEffect::Publish);
         let mut records: SmallVec<Arc<RevisionRecord>, 64> = SmallVec::new();
         let (history_bytes, mut count) = (self.state.history_bytes(), entries.len());
+        let trial_bytes = self.state.trials().size_bytes();
         for (at, entry) in entries.iter().enumerate() {
-            if self.state.history_bytes() > history_bytes + BATCH_GROWTH_BYTES_MAX
-                && self.state.has_revisions_to_free()
-            {
+            let can_free_history = self.state.has_revisions_to_free()
+                && self.state.history_bytes() > history_bytes + BATCH_GROWTH_BYTES_MAX;
+            // The published state keeps the previous values that reverts have copied.
+            let can_free_trials =
+                trial_bytes > self.state.trials().size_bytes() + BATCH_GROWTH_BYTES_MAX;
+            if can_free_history || can_free_trials {
                 count = at;
                 break;
             }

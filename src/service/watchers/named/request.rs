@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     command::KeyRange,
     service::watchers::confirmation::{Confirmation, ProcessExit},
+    types::Revision,
 };
 
 /// Members compute their parts of a report at different moments, so ages that are closer than this
@@ -27,6 +28,10 @@ pub struct Sighting<'a> {
     pub user: &'a str,
     /// A hash that all requests of one watcher for the same keys share.
     pub fingerprint: u64,
+    /// A hash of the client's address, if it is a poller.
+    pub origin: Option<u64>,
+    /// The last revision that an earlier request has confirmed, if the member knows one.
+    pub applied: Option<Revision>,
     /// The beginning of the request.
     pub started: Duration,
     /// The client's first request to this member.
@@ -44,6 +49,9 @@ pub struct Sighting<'a> {
 pub struct NamedRequest {
     /// A hash that all requests of one watcher for the same keys share.
     pub(super) fingerprint: u64,
+    /// A hash of the client's address, if it is a poller. Release 0.10.0 omits it.
+    #[serde(default)]
+    pub(super) origin: Option<u64>,
     /// The time since the request began.
     pub(super) age_seconds: f64,
     pub watcher: NamedWatcher,
@@ -99,6 +107,10 @@ impl NamedRequest {
             had_applied: has_seen && is_pending && (has_failed || confirmation.rejection.is_none()),
             is_busy: is_running && process.is_some_and(|process| process.is_busy),
             failed_checks: process.map_or(0, |process| process.failed_checks),
+            applied_revision: sighting
+                .applied
+                .filter(|_| state == Verdict::Rejected)
+                .map(|it| it.0),
             ..NamedWatcher::default()
         };
         if has_failed && is_pending {
@@ -107,6 +119,7 @@ impl NamedRequest {
         let seconds = |(from, to): (Duration, Duration)| (from.as_secs_f64(), to.as_secs_f64());
         let mut request = NamedRequest {
             fingerprint: sighting.fingerprint,
+            origin: sighting.origin,
             age_seconds: sighting.started.as_secs_f64(),
             watcher,
             quoted: Vec::new(),
@@ -207,6 +220,12 @@ impl NamedRequest {
 
     /// Whether the clients of two requests have had requests open at the same time.
     pub(super) fn overlaps(&self, other: &NamedRequest) -> bool {
+        // Otherwise, the member would have continued one entry with the polls from both addresses.
+        if self.watcher.member == other.watcher.member
+            && self.origin.zip(other.origin).is_some_and(|(own, other)| own != other)
+        {
+            return true;
+        }
         let period = |request: &NamedRequest| {
             (request.present_seconds.max(request.age_seconds), request.absent_seconds())
         };

@@ -1,6 +1,9 @@
 //! The handle with which a request updates its entry in the table of watchers, and ends it.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use tokio::time::Instant;
 
@@ -21,6 +24,8 @@ pub(super) struct Registration {
     pub table: Arc<WatcherTable>,
     pub counters: Arc<ClientCounters>,
     pub watcher: Arc<Watcher>,
+    /// Whether its verdict is new, and is to be logged once its revision is known.
+    pub is_unlogged: AtomicBool,
 }
 
 impl WatcherGuard {
@@ -41,7 +46,16 @@ impl WatcherGuard {
 
     /// Records that the state which the request names includes the changes up to `revision`.
     pub fn set_known(&self, revision: Revision) {
-        self.watcher().inspect(|watcher| watcher.known.advance(revision));
+        let Some(Registration { table, watcher, is_unlogged, .. }) = self.0.as_deref() else {
+            return;
+        };
+        watcher.known.advance(revision);
+        if let Some(confirmation) = &watcher.confirmation
+            && is_unlogged.swap(false, Relaxed)
+        {
+            let revision = [revision, watcher.start].into_iter().find(|it| it.0 > 0);
+            confirmation.log(&watcher.client, revision, &table.rejection_lines);
+        }
     }
 
     /// Records whether the watcher has read the history and waits for new changes.
@@ -71,7 +85,7 @@ impl WatcherGuard {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Registration { table, counters, watcher } = self;
+        let Registration { table, counters, watcher, .. } = self;
         let is_complete = watcher.is_complete.load(Relaxed);
         let has_response = is_complete && watcher.abandoned().is_none();
         let started = watcher.started;

@@ -55,6 +55,8 @@ const ENTRY_BYTES: usize = 512;
 const POLL_GAP_MAX: Duration = Duration::from_secs(1);
 /// The number of entries that are copied or removed each time the table is locked.
 const CHUNK_ENTRIES: usize = 1024;
+/// The most entries with its name among which a poller's own is searched for.
+const NAMESAKES_MAX: usize = 64;
 
 /// Which changes to its keys a watcher receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,6 +105,8 @@ pub struct Watcher {
     pub confirmation: Option<Box<Confirmation>>,
     /// The revision up to which the state that its request names is known to be current.
     known: Progress,
+    /// The last revision that an earlier request to this member has confirmed.
+    applied: Option<Revision>,
     /// When the watch or the first poll began.
     pub created: Instant,
     /// Since when the client has had a request open without interruption.
@@ -144,6 +148,16 @@ impl Watcher {
     /// Whether this is no poll, but a client's notice that it exits.
     pub fn is_stop(&self) -> bool {
         self.confirmation.as_ref().is_some_and(|confirmation| confirmation.is_stop)
+    }
+
+    /// Returns a hash of where a named poller is. `None` for a command, which names its process.
+    fn origin(&self) -> Option<u64> {
+        self.confirmation.as_ref().filter(|it| it.process.is_none() && !it.is_stop)?;
+        let ClientKey { address, forwarded_for, .. } = &*self.client;
+        let mut hasher = DefaultHasher::new();
+        // One client may come through several proxies.
+        (address.filter(|_| forwarded_for.is_empty()), forwarded_for).hash(&mut hasher);
+        Some(hasher.finish())
     }
 
     fn rejection(&self) -> Option<&str> {
@@ -220,6 +234,8 @@ impl Entry {
             confirmation: watcher.confirmation.as_ref()?,
             user: &watcher.client.user,
             fingerprint: watcher.name_fingerprint,
+            origin: watcher.origin(),
+            applied: watcher.applied,
             started: now - watcher.started,
             created: now - watcher.created,
             present_since: now - watcher.present_since,
@@ -273,13 +289,24 @@ impl Entries {
 
     /// Returns the previous poll of a client, whose entry the caller must replace. Processes on one
     /// host can have the same fingerprint, so the poll that ended closest to `after` is the most
-    /// likely one.
-    fn take_previous(&mut self, fingerprint: u64, after: Option<Revision>) -> Option<Entry> {
+    /// likely one. A named poller takes the entry of another address only if it has none of its own.
+    fn take_previous(&mut self, poll: &Watcher, after: Option<Revision>) -> Option<Entry> {
+        let fingerprint = poll.fingerprint;
+        let from_origin = |origin: u64| {
+            let range = (fingerprint, Revision(0), 0)..=(fingerprint, Revision(u64::MAX), u64::MAX);
+            let is_own = |(_, _, id): &&(u64, Revision, u64)| {
+                self.by_id.get(id).is_some_and(|entry| entry.watcher.origin() == Some(origin))
+            };
+            let own = self.between_polls.range(range).rev().take(NAMESAKES_MAX).filter(is_own);
+            let closest = own.min_by_key(|(_, position, _)| after.is_some_and(|it| *position > it));
+            closest.map(|(_, _, id)| *id)
+        };
         let up_to = |revision: Revision| {
             let range = (fingerprint, Revision(0), 0)..=(fingerprint, revision, u64::MAX);
             self.between_polls.range(range).next_back().map(|(_, _, id)| *id)
         };
-        let id = after.and_then(up_to).or_else(|| up_to(Revision(u64::MAX)))?;
+        let own = poll.origin().and_then(from_origin);
+        let id = own.or_else(|| after.and_then(up_to)).or_else(|| up_to(Revision(u64::MAX)))?;
         let entry = self.by_id.get(&id)?.clone();
         self.end_absence(&entry);
         Some(entry)
@@ -379,6 +406,7 @@ impl WatcherTable {
             interest,
             confirmation,
             known: Progress::default(),
+            applied: None,
             created: now,
             present_since: now,
             earlier_presence: None,
@@ -395,10 +423,12 @@ impl WatcherTable {
         let (mut position, mut is_repeated, mut is_continued) = (after, false, false);
         if is_long_poll {
             if let Some(Entry { watcher: previous, ended, has_response }) =
-                entries.take_previous(fingerprint, after)
+                entries.take_previous(&watcher, after)
             {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
                 is_repeated = previous.rejection() == watcher.rejection();
+                let confirmed = previous.confirmed().filter(|_| previous.rejection().is_none());
+                watcher.applied = confirmed.or(previous.applied);
                 watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
@@ -422,13 +452,11 @@ impl WatcherTable {
         if watcher.confirmation.as_ref().is_some_and(|it| !is_continued || it.exit().is_some()) {
             self.announce_names();
         }
-        if let Some(confirmation) = watcher.confirmation.as_ref().filter(|_| !is_repeated) {
-            confirmation.log(&client.key, &self.rejection_lines);
-        }
         client.counters.watches.fetch_add(1, Relaxed);
         WatcherGuard(Some(Box::new(Registration {
             table: Arc::clone(self),
             counters: Arc::clone(&client.counters),
+            is_unlogged: AtomicBool::new(!is_repeated),
             watcher,
         })))
     }

@@ -1,4 +1,4 @@
-//! Encodes and decodes the open and the ended trials, which record format 5 has.
+//! Encodes and decodes the open and the ended trials, which record formats 5 and 6 have.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{CodecError, ENDED_TRIAL, ErasedSerialize, InlineKey, Loader, TRIAL};
 use crate::{
     storage::mvcc::{
         State,
-        trials::{EndedTrial, Trial},
+        trials::{EndedTrial, ReleasedKeys, Trial},
     },
     types::{Revision, TrialId, UnixNanos},
 };
@@ -24,6 +24,9 @@ struct TrialWire<'a> {
     renewals: u64,
     /// The versions that a revert restores, sorted by key.
     previous: Vec<PreviousWire<'a>>,
+    /// Omitted if there are none, as in record format 5.
+    #[serde(default, skip_serializing_if = "ReleasedKeys::is_empty")]
+    released: ReleasedKeys,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -50,6 +53,7 @@ pub(super) fn encode<E>(
             time: trial.time,
             renewals: trial.renewals,
             previous: previous.collect(),
+            released: ReleasedKeys::clone(&trial.released),
         })?;
     }
     state.trials().ended().try_for_each(|trial| put(&(ENDED_TRIAL, &**trial)))
@@ -58,7 +62,7 @@ pub(super) fn encode<E>(
 impl Loader {
     /// Adds the record of an open trial.
     pub(super) fn push_trial(&mut self, bytes: &[u8]) -> Result<(), CodecError> {
-        let TrialWire { id, author, revision, time, renewals, previous, .. } =
+        let TrialWire { id, author, revision, time, renewals, previous, released, .. } =
             rmp_serde::from_slice(bytes)
                 .map_err(|source| CodecError::Malformed { number: self.number, source })?;
         let previous = previous.iter().map(|wire| match wire {
@@ -68,8 +72,8 @@ impl Loader {
             }
         });
         let previous = Arc::new(previous.collect::<Result<_, CodecError>>()?);
-        let author = author.map(str::to_owned);
-        self.trials.insert(Trial { id, author, revision, time, renewals, previous });
+        let (author, released) = (author.map(str::to_owned), Arc::new(released));
+        self.trials.insert(Trial { id, author, revision, time, renewals, previous, released });
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::lease_id::is_key_lease;
 
 use super::{
     V3Applied, V3ApplyOutcome, V3Error, V3Outcome, auth,
@@ -44,11 +45,13 @@ pub fn apply_trial(
         }
         (_, None) => {}
         (TrialOp::Open(_) | TrialOp::Renew, Some(_)) => trials_of(&mut writer).renew(*id),
-        (TrialOp::Accept, Some(trial)) => {
+        (TrialOp::Accept, Some(trial)) if !trial.released.has_other_value => {
             let revision = writer.revision();
             trials_of(&mut writer).end(&trial, TrialOutcome::Accepted, revision, Vec::new());
         }
-        (TrialOp::Revert, Some(trial)) => revert(&mut writer, &trial, TrialOutcome::Reverted),
+        (TrialOp::Accept | TrialOp::Revert, Some(trial)) => {
+            revert(&mut writer, &trial, TrialOutcome::Reverted);
+        }
         (TrialOp::Expire { renewals, term: leader_term }, Some(trial)) => {
             if *leader_term == term && *renewals == trial.renewals {
                 revert(&mut writer, &trial, TrialOutcome::Expired);
@@ -131,7 +134,8 @@ fn open(
     for (trial, undone) in replaced.iter().zip(undone) {
         trials.end(trial, TrialOutcome::Replaced(author.clone()), revision, undone);
     }
-    let trial = Trial { id, author, revision, time, renewals: 0, previous: Arc::new(previous) };
+    let (previous, released) = (Arc::new(previous), Arc::default());
+    let trial = Trial { id, author, revision, time, renewals: 0, previous, released };
     if change.is_final {
         trials.end(&trial, TrialOutcome::Accepted, revision, Vec::new());
     } else {
@@ -165,10 +169,9 @@ fn check_change(
 /// read them.
 fn replaced_trials(state: &State, change: &TrialChange) -> Option<Vec<Arc<Trial>>> {
     let ids: BTreeSet<TrialId> = change.replaces.iter().copied().collect();
-    let others: Vec<_> = state.trials().open().filter(|trial| !ids.contains(&trial.id)).collect();
     let is_as_read = |TrialWrite { put, mod_revision, .. }: &TrialWrite| {
         state.key(&put.key).map_or(Revision(0), |key| key.mod_revision) == *mod_revision
-            && !others.iter().any(|trial| trial.previous.contains_key(&put.key))
+            && state.trials().of_key(&put.key).is_none_or(|id| ids.contains(&id))
     };
     let replaced = ids.iter().map(|id| state.trials().get(*id).cloned());
     change.writes.iter().all(is_as_read).then(|| replaced.collect())?
@@ -203,6 +206,10 @@ fn check_revert(
         if fits(own_size) { TrialError::TooLargeCombined } else { TrialError::TooLarge }
     } else if state.trials().open().len() - replaced.len() >= OPEN_TRIALS_MAX {
         TrialError::TooMany
+    } else if state.cluster_version() >= ClusterVersion::V0_11
+        && caller.is_some_and(|it| state.trials().is_share_exhausted(&it.user, &change.replaces))
+    {
+        TrialError::TooManyOfUser
     } else {
         return Ok(());
     };
@@ -236,18 +243,34 @@ fn undone_revisions(
     });
     let written =
         changed.map(|(key, _)| state.key(key).map_or(trial.revision, |it| it.mod_revision));
-    written.collect::<BTreeSet<_>>().into_iter().take(UNDONE_MAX).collect()
+    let mut written: BTreeSet<_> = written.collect();
+    // A refresh hides the revision that has written the value.
+    if state.releases_trial_keys() && written.last().is_some_and(|last| *last > trial.revision) {
+        written.insert(trial.revision);
+    }
+    written.into_iter().take(UNDONE_MAX).collect()
 }
 
 fn value_of(record: Option<&KeyRecord>) -> Option<&[u8]> {
     record.map(KeyRecord::value)
 }
 
-/// Gives a key the value and the lease of an earlier version. If that lease is gone, so is the key.
+/// Whether a refresh or a heartbeat has replaced the lease of an `earlier` version. Any other write
+/// would have released the key, and a trial cannot give it a v2 TTL.
+fn has_renewed_ttl(state: &State, current: &KeyRecord, earlier: &KeyRecord) -> bool {
+    let is_v2 = state.lease(current.lease).is_some_and(|lease| !lease.is_v3());
+    let is_dedicated = |version: &KeyRecord| is_key_lease(version.key(), version.lease.0);
+    state.releases_trial_keys() && (is_v2 || (is_dedicated(current) && is_dedicated(earlier)))
+}
+
+/// Gives a key the value and the lease of an earlier version. If that lease is gone and has not been
+/// renewed, so is the key.
 fn restore(writer: &mut V3WriteTxn<'_>, key: &Bytes, version: Option<&KeyRecord>) {
     let current = writer.state().key(key);
     let Some(version) = version else { return delete(writer, key) };
-    let has_lease = current.is_some_and(|current| current.lease == version.lease);
+    let has_lease = current.is_some_and(|current| {
+        current.lease == version.lease || has_renewed_ttl(writer.state(), current, version)
+    });
     if has_lease && value_of(current) == Some(version.value()) {
         return;
     }

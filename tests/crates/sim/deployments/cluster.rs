@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use callboard::{
     actors::store::trial_timers::TrialTimers,
-    command::{Command, Proposal, ProposalId, TrialCommand, TrialOp, V3Command, V3Op, V3Put},
+    command::{
+        Command, KeyRange, Proposal, ProposalId, TrialCommand, TrialOp, V2Command, V2Op, V2Write,
+        V3Command, V3DeleteRange, V3Op, V3Put,
+    },
     http::v3::{confirm, trials::describe_trial},
     service::watchers::{
         confirmation::Confirmation,
@@ -56,10 +59,16 @@ pub struct Cluster {
     pub now: Duration,
     /// It has no quorum until then.
     pub down_until: Duration,
+    /// The values with which programs fail their health checks for a while, and until when.
+    pub failing: Option<(Values, Duration)>,
+    /// Instances cannot read the revisions before this one.
+    pub compacted: i64,
+    /// The writes of other clients: the index of the entry, the key and its value.
+    pub plain_writes: Vec<(u64, usize, Option<Bytes>)>,
     term: Term,
     timers: TrialTimers,
-    /// The revisions that have changed [`KEYS`].
-    changes: Vec<i64>,
+    /// The revisions that have changed [`KEYS`], with the resulting values.
+    changes: Vec<(i64, Values)>,
     queue: Vec<Place>,
     attempts: BTreeMap<String, StoredAttempt>,
     calls: BTreeMap<u64, Call>,
@@ -76,6 +85,9 @@ impl Cluster {
             state: State::new(Vec::new()),
             now: Duration::ZERO,
             down_until: Duration::ZERO,
+            failing: None,
+            compacted: 0,
+            plain_writes: Vec::new(),
             term: Term(1),
             timers: TrialTimers::default(),
             changes: Vec::new(),
@@ -119,7 +131,7 @@ impl Cluster {
             Proposal { id: ProposalId(1), member: MemberId(1), time: UnixNanos(time), command };
         for record in self.state.apply(index, self.term, Some(&proposal)).records {
             if record.changes.iter().any(|change| change.key().starts_with(b"/app/")) {
-                self.changes.push(record.revision.0 as i64);
+                self.changes.push((record.revision.0 as i64, self.values()));
             }
         }
     }
@@ -129,6 +141,23 @@ impl Cluster {
         let op = V3Op::Put(V3Put { key: key.into(), value, ..V3Put::default() });
         self.apply(Command::V3(V3Command { caller: None, op }));
         self.revision()
+    }
+
+    /// Writes or deletes a key, as a client that knows nothing of deployments.
+    pub fn write_plainly(&mut self, key: usize, value: Option<Bytes>) {
+        if let Some(value) = value.clone() {
+            self.put(KEYS[key], value);
+        } else {
+            let delete = V3DeleteRange { keys: KeyRange::one(KEYS[key]), prev_kv: false };
+            self.apply(Command::V3(V3Command { caller: None, op: V3Op::DeleteRange(delete) }));
+        }
+        self.plain_writes.push((self.state.applied_index.0, key, value));
+    }
+
+    /// Refreshes a key through v2, if it exists. The TTL outlasts the run.
+    pub fn refresh(&mut self, key: usize) {
+        let op = V2Op::Update(V2Write { ttl: Some(86_400), refresh: true, ..V2Write::default() });
+        self.apply(Command::V2(V2Command { path: KEYS[key].into(), op, caller: None }));
     }
 
     pub fn trial(&mut self, id: TrialId, op: TrialOp) -> TrialResponse {
@@ -146,7 +175,18 @@ impl Cluster {
 
     /// Returns the last revision up to `revision` that has changed [`KEYS`].
     pub fn last_change(&self, revision: i64) -> i64 {
-        self.changes.iter().rfind(|change| **change <= revision).copied().unwrap_or(0)
+        self.changes.iter().map(|(at, _)| *at).rfind(|at| *at <= revision).unwrap_or(0)
+    }
+
+    /// Returns the revisions after `revision` that have changed [`KEYS`].
+    pub fn changes_after(&self, revision: i64) -> impl Iterator<Item = i64> {
+        let first = self.changes.partition_point(|(at, _)| *at <= revision);
+        self.changes[first..].iter().map(|(at, _)| *at)
+    }
+
+    pub fn values_at(&self, revision: i64) -> Values {
+        let change = self.changes.iter().rfind(|(at, _)| *at <= revision);
+        change.map_or_default(|(_, values)| values.clone())
     }
 
     pub fn read(&self) -> KeyState<Values> {
@@ -244,6 +284,8 @@ impl Cluster {
                 confirmation: &call.confirmation,
                 user: "",
                 fingerprint: call.instance as u64,
+                origin: None,
+                applied: None,
                 started: self.now.saturating_sub(call.started),
                 created: self.now.saturating_sub(call.created),
                 present_since: self.now.saturating_sub(call.started),

@@ -7,12 +7,14 @@ use callboard_client::rpc::api::callboardpb::ConfirmRequest;
 use callboard_common::named_watchers::CONFIRM_TIME;
 use callboard_ctl::instance::engine::{
     Attempt, Condition, Effect, Engine, Input, Order, Policy, Position, Startup, StoredAttempt,
+    find_baseline,
 };
 
 use super::{
     Scenario,
     cluster::{Cluster, QUEUE_TTL, Values},
     has_value,
+    invariants::{self, Verdict},
 };
 use crate::random::Random;
 
@@ -28,6 +30,7 @@ pub struct Start {
     pub revision: i64,
     /// Whether the process has had a verdict on other values before.
     pub is_restart: bool,
+    pub is_accepted: bool,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "each belongs to another task")]
@@ -43,6 +46,8 @@ pub struct Process {
     pub accepted: Option<Values>,
     pub starts: Vec<Start>,
     pub has_exited: bool,
+    /// The first invariant that one of its steps has broken.
+    pub verdict: Verdict,
     has_been_up: bool,
     engine: Engine<Values>,
     /// The responses that are on their way, oldest first.
@@ -71,7 +76,13 @@ pub fn name_of(instance: usize) -> String {
 }
 
 impl Process {
-    pub fn start(id: u64, instance: usize, cached: Option<Values>, cluster: &Cluster) -> Process {
+    /// Returns `None` if the process must wait, because the values before a rejected change are gone.
+    pub fn start(
+        id: u64,
+        instance: usize,
+        cached: Option<Values>,
+        cluster: &Cluster,
+    ) -> Option<Process> {
         let policy = Policy {
             name: Some(name_of(instance)),
             lock: Some("/lock".to_owned()),
@@ -80,7 +91,14 @@ impl Process {
             applies_rewrites: false,
         };
         let (keys, attempts) = (cluster.read(), cluster.attempts());
-        let startup = Startup { keys, cached: cached.clone(), installed: None, attempts };
+        let earlier = match (&cached, find_baseline(&keys, &attempts)) {
+            (None, Some(it)) if it.revision >= cluster.compacted => {
+                Some(cluster.values_at(it.revision))
+            }
+            (None, Some(it)) if it.rejection.is_some() => return None,
+            _ => cached.clone(),
+        };
+        let startup = Startup { keys, cached: earlier, installed: None, attempts };
         let (engine, effects) = Engine::start(policy, startup);
         let mut process = Process {
             id,
@@ -91,6 +109,7 @@ impl Process {
             accepted: cached,
             starts: Vec::new(),
             has_exited: false,
+            verdict: Ok(()),
             has_been_up: false,
             engine,
             inbox: VecDeque::new(),
@@ -111,7 +130,14 @@ impl Process {
             removals: Vec::new(),
         };
         process.distribute(effects);
-        process
+        process.verdict = invariants::check_start(process.order.as_ref(), cluster);
+        Some(process)
+    }
+
+    fn check(&mut self, verdict: Verdict) {
+        if self.verdict.is_ok() {
+            self.verdict = verdict;
+        }
     }
 
     fn handle(&mut self, now: Duration, input: Input<Values>) {
@@ -132,6 +158,7 @@ impl Process {
                 }
                 Effect::Accept(_) => {
                     (self.accepted, self.has_been_up) = (Some(self.latest.clone()), true);
+                    self.starts.last_mut().expect("a program has run").is_accepted = true;
                 }
                 Effect::Report(report) => {
                     let (watcher, sequence) = (name_of(self.instance), self.report.sequence);
@@ -158,6 +185,7 @@ impl Process {
         &mut self,
         now: Duration,
         mut cluster: Option<&mut Cluster>,
+        failing: Option<&Values>,
         scenario: &Scenario,
         random: &mut Random,
     ) {
@@ -167,7 +195,7 @@ impl Process {
         for _ in 0..8 {
             match (random.below(8), cluster.as_deref_mut()) {
                 _ if self.has_exited => break,
-                (0, _) => self.run_program(now, cluster.as_deref_mut()),
+                (0, _) => self.run_program(now, cluster.as_deref_mut(), failing),
                 (1, Some(cluster)) => self.watch(cluster),
                 (2, Some(cluster)) => self.confirm(cluster),
                 (3, Some(cluster)) => self.follow_queue(cluster, scenario),
@@ -182,12 +210,22 @@ impl Process {
         }
     }
 
-    fn run_program(&mut self, now: Duration, cluster: Option<&mut Cluster>) {
+    fn run_program(
+        &mut self,
+        now: Duration,
+        cluster: Option<&mut Cluster>,
+        failing: Option<&Values>,
+    ) {
         let condition = match (self.order.take(), &self.program) {
             (Some(Order::Exit), _) => return self.exit(now, cluster),
             (Some(Order::Apply { content, .. }), _) => {
                 let (revision, is_restart) = (self.order_revision, self.has_been_up);
-                self.starts.push(Start { values: content.clone(), revision, is_restart });
+                self.starts.push(Start {
+                    values: content.clone(),
+                    revision,
+                    is_restart,
+                    is_accepted: false,
+                });
                 self.program = Some((content, now));
                 Condition::Unready(String::new())
             }
@@ -195,7 +233,7 @@ impl Process {
                 if has_value(values, "crash") {
                     self.program = None;
                     Condition::Ended("exit status 1".to_owned())
-                } else if has_value(values, "sick") {
+                } else if has_value(values, "sick") || failing == Some(values) {
                     Condition::Unready("status 500".to_owned())
                 } else {
                     Condition::Ready
@@ -203,7 +241,11 @@ impl Process {
             }
             (None, _) => return,
         };
+        let is_failing = matches!(&condition, Condition::Unready(reason) if !reason.is_empty());
         self.handle(now, Input::Target(condition));
+        if is_failing {
+            self.check(invariants::check_return(&self.starts, &self.latest, self.order.as_ref()));
+        }
     }
 
     /// Stops the process gracefully, as SIGTERM does.
@@ -226,8 +268,10 @@ impl Process {
     fn watch(&mut self, cluster: &Cluster) {
         let changed = cluster.last_change(i64::MAX);
         if changed > self.watched_until {
+            let revisions = cluster.changes_after(self.watched_until);
+            self.inbox
+                .extend(revisions.map(|revision| Input::Changed { revision: Some(revision) }));
             self.watched_until = changed;
-            self.inbox.push_back(Input::Changed { revision: Some(changed) });
         } else if self.wants_read {
             self.wants_read = false;
             self.inbox.push_back(Input::Read(cluster.read()));
@@ -274,6 +318,10 @@ impl Process {
     fn store_attempts(&mut self, cluster: &mut Cluster) {
         match self.record.take() {
             Some(attempt) => {
+                if let Some(attempt) = &attempt {
+                    let accepted = self.starts.iter().any(|start| start.is_accepted);
+                    self.check(invariants::check_attempt(attempt, accepted, cluster));
+                }
                 let is_stored = cluster.record(&name_of(self.instance), attempt);
                 self.inbox.extend(is_stored.then_some(Input::Recorded));
             }

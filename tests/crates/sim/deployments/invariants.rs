@@ -1,16 +1,17 @@
 //! What must hold in every run of deployments.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use callboard::storage::mvcc::trials::{TrialOutcome, TrialStatus};
-use callboard_ctl::deployment::procedure::AppliedBy;
+use callboard_ctl::{
+    deployment::procedure::{AppliedBy, LATE_START},
+    instance::engine::{Attempt, Order},
+};
 
 use super::{
     cluster::{Cluster, Values},
-    instance::Process,
+    instance::{Process, Start},
     is_bad,
     job::Job,
 };
@@ -42,6 +43,34 @@ impl Exposure {
     }
 }
 
+/// The baseline of an attempt has no bad values, and an instance that has confirmed any knows one.
+pub fn check_attempt(attempt: &Attempt, has_confirmed: bool, cluster: &Cluster) -> Verdict {
+    let holds = match attempt.baseline {
+        Some(revision) => !is_bad(&cluster.values_at(revision)),
+        None => !has_confirmed || !is_bad(&cluster.values_at(attempt.revision)),
+    };
+    require(holds, || format!("{attempt:?} has no usable baseline"))
+}
+
+/// An instance does not start with bad values whose rejection has a baseline.
+pub fn check_start(order: Option<&Order<Values>>, cluster: &Cluster) -> Verdict {
+    let Some(Order::Apply { content, .. }) = order else { return Ok(()) };
+    let version = cluster.read().version;
+    let is_rejection =
+        |it: &Attempt| it.is_rejected && it.version == version && it.baseline.is_some();
+    let is_rejected = cluster.attempts().iter().any(|stored| is_rejection(&stored.attempt));
+    require(!(is_rejected && is_bad(content)), || format!("an instance starts with {content:?}"))
+}
+
+/// An instance whose check fails does not wait for the lock once the keys have returned to the values that
+/// it had confirmed before.
+pub fn check_return(starts: &[Start], keys: &Values, order: Option<&Order<Values>>) -> Verdict {
+    let [.., earlier, current] = starts else { return Ok(()) };
+    let has_returned = earlier.values == *keys && current.values != *keys;
+    let is_due = has_returned && earlier.is_accepted && current.is_accepted;
+    require(!is_due || order.is_some(), || format!("a failed instance waits to return to {keys:?}"))
+}
+
 /// A job that exits 0 has a good change that is accepted, and with `all`, every instance that was there
 /// throughout has run it.
 pub fn check_success<'a>(
@@ -57,7 +86,15 @@ pub fn check_success<'a>(
         status => status.is_none(),
     };
     require(is_accepted, || format!("job {id} exits 0 without an accepted trial"))?;
-    let has_values = |values: &Values| job.wanted.iter().all(|(key, it)| values[*key] == *it);
+    // A job does not notice that a key which was already absent has come and gone during its wait.
+    let has_come = |key: usize| {
+        cluster.changes_after(job.start_revision).any(|at| cluster.values_at(at)[key].is_some())
+    };
+    let is_checked = |(key, value): &&(usize, Option<Bytes>)| {
+        value.is_some() || job.writes(*key) || !has_come(*key)
+    };
+    let has_values =
+        |values: &Values| job.wanted.iter().filter(is_checked).all(|(key, it)| values[*key] == *it);
     let is_left_out = |process: &&Process| {
         process.known_since.is_some_and(|since| since < job.started)
             && !process.starts.iter().any(|start| has_values(&start.values))
@@ -68,23 +105,33 @@ pub fn check_success<'a>(
     }
 }
 
-/// Once all jobs have ended, the keys have exactly the accepted changes, and none of them has overwritten
-/// that of a job which began after its own plan.
+/// Once all jobs have ended, the keys have exactly the accepted changes and the plain writes. No job has
+/// overwritten one that began after its own plan, or long after its own start.
 pub fn check_keys(jobs: &[&Job], cluster: &Cluster) -> Verdict {
     let trials = cluster.state.trials();
     require(trials.open().len() == 0, || "a trial outlives its job".to_owned())?;
     let values = cluster.values();
     require(!is_bad(&values), || format!("{values:?} outlives its jobs"))?;
-    let (mut expected, mut starts) = (Cluster::new().values(), [Duration::ZERO; 3]);
+    let plain = cluster.plain_writes.iter();
+    let mut writes: Vec<_> =
+        plain.map(|(at, key, value)| ((*at, false), *key, value, None)).collect();
     for trial in trials.ended().filter(|trial| trial.outcome == TrialOutcome::Accepted) {
-        let job = jobs.iter().find(|job| job.id == trial.id).expect("each trial has a job");
-        for (key, value) in &job.wanted {
-            if expected[*key] != *value {
-                let is_newest = job.planned.is_some_and(|planned| planned >= starts[*key]);
-                require(is_newest, || format!("job {} overwrites a newer one", job.id.0))?;
-                (expected[*key], starts[*key]) = (value.clone(), job.started);
-            }
+        let job = *jobs.iter().find(|job| job.id == trial.id).expect("each trial has a job");
+        let of_job = job.wanted.iter();
+        writes.extend(of_job.map(|(key, value)| (job.position_of(*key), *key, value, Some(job))));
+    }
+    writes.sort_by_key(|(position, ..)| *position);
+    let (mut expected, mut authors) = (Cluster::new().values(), [None::<&Job>; 3]);
+    for (_, key, value, job) in writes {
+        if expected[key] == *value {
+            continue;
         }
+        if let Some((job, author)) = job.zip(authors[key]) {
+            let is_newest = job.planned.is_some_and(|planned| planned >= author.started)
+                && (job.started + LATE_START >= author.started || !author.writes(key));
+            require(is_newest, || format!("job {} overwrites a newer one", job.id.0))?;
+        }
+        (expected[key], authors[key]) = (value.clone(), job);
     }
     require(values == expected, || format!("the keys are {values:?} instead of {expected:?}"))
 }

@@ -1,20 +1,24 @@
 //! A job of `apply --applied-by --revert-on-failure`: the production procedure, with a model of the
 //! requests that carry out its steps.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use callboard::{
     command::{TrialChange, TrialOp, TrialWrite, V3Put},
-    storage::mvcc::trials::TrialOutcome,
+    storage::mvcc::trials::{EndedTrial, TrialOutcome},
     types::{Revision, TrialId},
 };
 use callboard_client::{
     error::CommandError,
-    rpc::{FailureKind, api::callboardpb::update_trial_request::Action},
+    rpc::{
+        FailureKind,
+        api::callboardpb::{TrialState, update_trial_request::Action},
+    },
 };
 use callboard_ctl::deployment::procedure::{
-    AppliedBy, Event, Inspection, Plan, PlanKind, Policy, Procedure, RENEWAL_INTERVAL, Step,
+    AppliedBy, Event, Inspection, LATE_START, Plan, PlanKind, Policy, Procedure, RENEWAL_INTERVAL,
+    Step,
 };
 
 use super::cluster::{Cluster, KEYS};
@@ -31,6 +35,10 @@ pub struct Job {
     pub started: Duration,
     /// When it has first read the keys.
     pub planned: Option<Duration>,
+    /// The index of the last entry before its last plan, and that of the entry which has opened its trial.
+    plan_index: u64,
+    open_index: Option<u64>,
+    pub start_revision: i64,
     /// `Err` with the message, also if it was killed.
     pub result: Option<Result<(), String>>,
     procedure: Procedure,
@@ -49,10 +57,11 @@ impl Job {
         id: TrialId,
         wanted: Vec<(usize, Option<Bytes>)>,
         applied_by: AppliedBy,
-        now: Duration,
+        bake: Duration,
+        cluster: &Cluster,
     ) -> Job {
-        let timeout = Duration::from_secs(20);
-        let policy = Policy { applied_by, timeout, reverts: true, bake: Duration::ZERO };
+        let (now, timeout) = (cluster.now, Duration::from_secs(20));
+        let policy = Policy { applied_by, timeout, reverts: true, bake };
         let (procedure, step) = Procedure::start(policy);
         Job {
             id,
@@ -60,6 +69,9 @@ impl Job {
             applied_by,
             started: now,
             planned: None,
+            plan_index: 0,
+            open_index: None,
+            start_revision: cluster.revision(),
             result: None,
             procedure,
             step,
@@ -69,6 +81,17 @@ impl Job {
             change: TrialChange::default(),
             renewed: None,
         }
+    }
+
+    /// Whether its trial has written a key.
+    pub fn writes(&self, key: usize) -> bool {
+        self.change.writes.iter().any(|write| write.put.key == KEYS[key])
+    }
+
+    /// Returns the place in the log at which it has given a key its value, or has found it there.
+    pub fn position_of(&self, key: usize) -> (u64, bool) {
+        let written = self.open_index.filter(|_| self.writes(key));
+        (written.unwrap_or(self.plan_index), written.is_none())
     }
 
     /// Cancels the job, as SIGTERM does.
@@ -138,7 +161,11 @@ impl Job {
             Step::Review => Event::Reviewed(Ok(false)),
             Step::Write => Event::Written(self.rewrite(cluster).map(|it| it..=it)),
             Step::Open { .. } => {
-                Event::Trial(Ok(cluster.trial(self.id, TrialOp::Open(self.change.clone()))))
+                let response = cluster.trial(self.id, TrialOp::Open(self.change.clone()));
+                if response.state() != TrialState::Unknown {
+                    self.open_index.get_or_insert(cluster.state.applied_index.0);
+                }
+                Event::Trial(Ok(response))
             }
             Step::End(action) => {
                 let op = if action == Action::Accept { TrialOp::Accept } else { TrialOp::Revert };
@@ -153,7 +180,9 @@ impl Job {
     fn plan(&mut self, cluster: &Cluster, rewrites: bool) -> Plan {
         let (values, revision, trials) =
             (cluster.values(), cluster.revision(), cluster.state.trials());
-        let since = *self.since.get_or_insert(revision);
+        self.plan_index = cluster.state.applied_index.0;
+        let is_late = cluster.now > self.started + LATE_START;
+        let since = *self.since.get_or_insert(if is_late { self.start_revision } else { revision });
         let (mut changed, mut kept): (Vec<_>, Vec<_>) =
             self.wanted.iter().partition(|(key, value)| values[*key] != *value);
         let mut kind = if changed.is_empty() { PlanKind::Nothing } else { PlanKind::Atomic };
@@ -162,10 +191,20 @@ impl Job {
         {
             (kind, changed) = (PlanKind::Rewrite, vec![kept.remove(index)]);
         }
+        let changes_of = |(key, _): &&(usize, Option<Bytes>)| {
+            let key = *key;
+            let is_changed =
+                move |at: &i64| cluster.values_at(*at)[key] != cluster.values_at(at - 1)[key];
+            cluster.changes_after(since).filter(is_changed).map(move |at| (KEYS[key].into(), at))
+        };
+        let mut later_changes: Vec<(Bytes, i64)> = changed.iter().flat_map(changes_of).collect();
+        let has_ttl =
+            |key: &str| cluster.state.key(key.as_bytes()).is_some_and(|it| it.lease.0 != 0);
         let write = |(key, value): &(usize, Option<Bytes>)| TrialWrite {
             put: V3Put {
                 key: KEYS[*key].into(),
                 value: value.clone().unwrap_or_default(),
+                ignore_lease: value.is_some() && has_ttl(KEYS[*key]),
                 ..V3Put::default()
             },
             is_deletion: value.is_none(),
@@ -181,18 +220,23 @@ impl Job {
             keys_max: u64::MAX,
             bytes_max: u64::MAX,
         };
-        let reverts = trials.ended().filter(|trial| {
+        let is_revert = |trial: &&Arc<EndedTrial>| {
             !trial.undone.is_empty() && !matches!(trial.outcome, TrialOutcome::Replaced(_))
-        });
+        };
+        let reverts: Vec<_> = trials.ended().filter(is_revert).collect();
+        later_changes
+            .retain(|(_, at)| !reverts.iter().any(|it| it.undone.contains(&Revision(*at as u64))));
         let condition = |it: &TrialWrite| (it.put.key.clone(), it.mod_revision.0 as i64);
         Plan {
             kind,
+            started: (since != revision).then_some(since),
+            later_changes,
             began: revision,
             revision,
             changed: self.change.writes.iter().map(condition).collect(),
             has_trials: true,
             replaced: replaced.iter().map(|trial| trial.revision.0 as i64).collect(),
-            reverts: reverts.map(|it| it.ended.0 as i64).filter(|it| *it > since).collect(),
+            reverts: reverts.iter().map(|it| it.ended.0 as i64).filter(|it| *it > since).collect(),
         }
     }
 

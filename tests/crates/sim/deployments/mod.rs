@@ -1,5 +1,5 @@
 //! Simulates deployments: several jobs, the trials, and instances that take turns, under kills, signals,
-//! freezes, partitions and outages. See docs/internals/deployments.md.
+//! freezes, partitions, outages, plain writes and late failures. See docs/internals/deployments.md.
 
 mod cluster;
 mod instance;
@@ -36,6 +36,7 @@ struct Scenario {
     /// The chances per thousand ticks.
     jobs: u64,
     faults: u64,
+    events: u64,
 }
 
 /// What has happened in some runs.
@@ -45,6 +46,8 @@ pub struct Stats {
     pub rejected: u64,
     pub replaced: u64,
     pub expired: u64,
+    /// The trials from which a plain write has taken a key.
+    pub released: u64,
 }
 
 /// A job or an instance, with the faults of its host.
@@ -99,9 +102,13 @@ impl World {
             has_caches: random.per_mille(500),
             jobs: random.pick(&[3, 8, 20]),
             faults: random.pick(&[0, 5, 15, 40]),
+            events: random.pick(&[0, 5, 20]),
         };
         let cluster = Cluster::new();
-        let start = |index| Host::new(Process::start(index as u64 + 1, index, None, &cluster));
+        let start = |index| {
+            let process = Process::start(index as u64 + 1, index, None, &cluster);
+            Host::new(process.expect("nothing is rejected yet"))
+        };
         let instances = (0..scenario.instances).map(start).collect();
         let (processes, jobs, exposure) = (scenario.instances as u64, Vec::new(), <_>::default());
         World { scenario, random, cluster, jobs, instances, processes, exposure }
@@ -115,12 +122,15 @@ impl World {
             if self.random.per_mille(self.scenario.faults) {
                 self.inject_fault();
             }
+            if self.random.per_mille(self.scenario.events) && self.cluster.is_up() {
+                self.inject_event();
+            }
             self.tick()?;
         }
         self.settle()?;
         let jobs: Vec<_> = self.jobs.iter().map(|host| &host.party).collect();
         invariants::check_keys(&jobs, &self.cluster)?;
-        self.start_job(vec![(0, Some("good-last".into()))], AppliedBy::All);
+        self.start_job(vec![(0, Some("good-last".into()))], AppliedBy::All, Duration::ZERO);
         self.settle()?;
         let result = self.jobs.last().and_then(|host| host.party.result.clone());
         result.expect("all jobs have ended").map_err(|error| format!("the last job fails: {error}"))
@@ -139,6 +149,7 @@ impl World {
             };
             if self.jobs.iter().all(|host| host.party.result.is_some())
                 && self.cluster.is_up()
+                && self.cluster.failing.as_ref().is_none_or(|(_, until)| now >= *until)
                 && self.cluster.state.trials().open().len() == 0
                 && (is_bad(&values) || self.instances.iter().all(is_settled) || self.is_halted())
             {
@@ -149,7 +160,8 @@ impl World {
         Err(format!("the keys are {:?}, but the programs {programs:?}", self.cluster.values()))
     }
 
-    /// Whether an instance has rejected good keys, because it was frozen beyond its time to become ready.
+    /// Whether an instance has rejected good keys, because they were failing, or because it was frozen
+    /// beyond its time to become ready.
     fn is_halted(&self) -> bool {
         let (now, version) = (self.cluster.now, self.cluster.read().version);
         let has_rejected = |host: &Host<Process>| {
@@ -157,23 +169,31 @@ impl World {
             let mut attempts = self.cluster.attempts().into_iter().map(|stored| stored.attempt);
             attempts.any(|it| is_own(&it) && it.is_rejected && it.version == version)
         };
+        let has_cause =
+            |host: &Host<Process>| !host.frozen_until.is_zero() || self.cluster.failing.is_some();
         self.instances.iter().all(|host| now >= host.frozen_until.max(host.cut_until))
-            && self.instances.iter().any(|it| !it.frozen_until.is_zero() && has_rejected(it))
+            && self.instances.iter().any(|host| has_cause(host) && has_rejected(host))
     }
 
     fn tick(&mut self) -> Verdict {
         let now = self.cluster.now + TICK;
         self.cluster.tick(now);
         let World { scenario, random, cluster, .. } = self;
+        let failing = cluster.failing.clone().filter(|(_, until)| now < *until).map(|(it, _)| it);
         for host in self.instances.iter_mut().filter(|host| now >= host.frozen_until) {
             let reached = host.reach(cluster);
             if !host.party.has_exited {
-                host.party.step(now, reached, scenario, random);
+                host.party.step(now, reached, failing.as_ref(), scenario, random);
+                host.party.verdict.clone()?;
                 self.exposure.check(&host.party, cluster, scenario.holders_max)?;
             } else if let Some(cluster) = reached.filter(|_| random.per_mille(40)) {
-                let cached: Option<Values> = host.party.accepted.take_if(|_| scenario.has_caches);
+                let cached: Option<Values> =
+                    host.party.accepted.clone().filter(|_| scenario.has_caches);
                 self.processes += 1;
-                host.party = Process::start(self.processes, host.party.instance, cached, cluster);
+                let instance = host.party.instance;
+                if let Some(process) = Process::start(self.processes, instance, cached, cluster) {
+                    host.party = process;
+                }
             }
         }
         let is_running = |host: &&mut Host<Job>| host.party.result.is_none();
@@ -207,12 +227,35 @@ impl World {
             wanted.clone_from(&self.jobs[random.below(number as u64 - 1) as usize].party.wanted);
         }
         let applied_by = random.pick(&[AppliedBy::All, AppliedBy::All, AppliedBy::Count(1)]);
-        self.start_job(wanted, applied_by);
+        let bake = Duration::from_secs(random.pick(&[0, 0, 10]));
+        self.start_job(wanted, applied_by, bake);
     }
 
-    fn start_job(&mut self, wanted: Vec<(usize, Option<Bytes>)>, applied_by: AppliedBy) {
+    fn start_job(
+        &mut self,
+        wanted: Vec<(usize, Option<Bytes>)>,
+        applied_by: AppliedBy,
+        bake: Duration,
+    ) {
         let id = TrialId(self.jobs.len() as u64 + 1);
-        self.jobs.push(Host::new(Job::start(id, wanted, applied_by, self.cluster.now)));
+        self.jobs.push(Host::new(Job::start(id, wanted, applied_by, bake, &self.cluster)));
+    }
+
+    /// Lets another client write a key or compact the history, or makes the current values fail.
+    fn inject_event(&mut self) {
+        let World { random, cluster, .. } = self;
+        let (key, values) = (random.below(KEYS.len() as u64) as usize, cluster.values());
+        match random.below(7) {
+            0 => cluster.write_plainly(key, Some(format!("plain-{}", cluster.revision()).into())),
+            1 if !is_bad(&values[key..=key]) => cluster.write_plainly(key, values[key].clone()),
+            2 => cluster.write_plainly(key, None),
+            3 => cluster.refresh(key),
+            4 => cluster.compacted = cluster.revision(),
+            _ if cluster.state.trials().open().len() > 0 => {
+                cluster.failing = Some((values, cluster.now + Duration::from_secs(15)));
+            }
+            _ => {}
+        }
     }
 
     fn inject_fault(&mut self) {
@@ -247,6 +290,7 @@ impl World {
             Accepted, Expired, Replaced, Reverted,
         };
         for trial in self.cluster.state.trials().ended() {
+            stats.released += u64::from(!trial.released.is_empty());
             match trial.outcome {
                 Accepted => stats.accepted += 1,
                 Reverted => stats.rejected += 1,

@@ -1,12 +1,16 @@
-//! Record formats 5 and 6, which have the trials.
+//! Trials in record formats 5 and 6, and in the Store's batches.
 
 use callboard::{
+    actors::store::{
+        compactor::{Compactor, Retention},
+        engine::{Committed, StoreEffect, StoreEngine, StoreInput},
+    },
     command::{
         AuthInfo, Command, Proposal, ProposalId, TrialChange, TrialCommand, TrialOp, TrialWrite,
-        V3Put,
+        V3Command, V3Op, V3Put,
     },
     storage::{mvcc::State, state_file, v3},
-    types::{ClusterId, ClusterVersion, MemberId, Revision, Term, TrialId, UnixNanos},
+    types::{ClusterId, ClusterVersion, Index, MemberId, Revision, Term, TrialId, UnixNanos},
 };
 
 use super::shared_paths::{run, through_golden_snapshot};
@@ -77,4 +81,46 @@ fn cluster_version_0_11_has_record_format_6_and_includes_the_earlier_versions() 
         assert_eq!(loaded.cluster_version(), ClusterVersion::V0_11);
         assert_eq!(loaded.trials().open().len(), 1);
     }
+}
+
+#[test]
+fn released_keys_are_stored_as_in_the_golden_snapshot() {
+    let mut state = State::new(Vec::new());
+    apply(&mut state, Command::RaiseClusterVersionV0_11);
+    open(&mut state, 11);
+    run(&mut state, "del /a");
+    open(&mut state, 12);
+    run(&mut state, "del /b");
+
+    let mut loaded = through_golden_snapshot(&state, "state-v6/released-keys.snap.hex");
+    assert_eq!(loaded.trials().size_bytes(), state.trials().size_bytes());
+    update(&mut loaded, 12, TrialOp::Accept);
+    let released = loaded.trials().ended().flat_map(|trial| trial.released.keys.clone());
+    assert_eq!(released.collect::<Vec<_>>(), ["/a", "/b"]);
+    assert_eq!(loaded.key_count(), 0);
+}
+
+#[test]
+fn the_store_publishes_its_state_between_large_reverts() {
+    let (mut state, mut reverts) = (State::new(Vec::new()), Vec::new());
+    apply(&mut state, Command::RaiseClusterVersionV0_10);
+    for id in 1..=3 {
+        let put = V3Put { key: id.to_string().into(), ..V3Put::default() };
+        let op = V3Op::Put(V3Put { value: vec![0; 3 << 20].into(), ..put.clone() });
+        apply(&mut state, Command::V3(V3Command { caller: None, op }));
+        let writes = vec![TrialWrite { put, is_deletion: false, mod_revision: state.revision }];
+        let change = TrialChange { writes, keys_max: 1, bytes_max: u64::MAX, ..<_>::default() };
+        update(&mut state, id, TrialOp::Open(change));
+        reverts.push(TrialCommand { caller: None, id: TrialId(id), op: TrialOp::Revert });
+    }
+    let entries = (state.applied_index.0 + 1..).zip(reverts).map(|(index, revert)| {
+        let (id, time, command) = (ProposalId(index), UnixNanos(7), Command::Trial(revert));
+        let data =
+            rmp_serde::to_vec(&Proposal { id, member: MemberId(2), time, command }).unwrap().into();
+        Committed { index: Index(index), term: Term(1), data }
+    });
+    let input = StoreInput::Apply(entries.collect());
+    let compactor = Compactor::new(Retention::Off, 0);
+    let effects = StoreEngine::new(MemberId(1), state, compactor, UnixNanos(7)).handle(input);
+    assert!(matches!(effects.last(), Some(StoreEffect::Resume(rest)) if rest.len() == 1));
 }

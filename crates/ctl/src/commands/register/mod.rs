@@ -85,7 +85,7 @@ pub struct RegisterArgs {
     #[arg(long, value_name = "FILE", requires = "check", conflicts_with = "check_command")]
     check_cacert: Option<PathBuf>,
     /// How long the program keeps running after it is deregistered, so that load balancers notice
-    /// first. A second signal ends the delay
+    /// first. A second signal ends the delay, and an instance that is not registered skips it
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
     shutdown_delay: Duration,
     /// How long to wait between SIGTERM and SIGKILL when stopping the program
@@ -177,13 +177,14 @@ pub async fn run(context: &Context, args: RegisterArgs) -> Result<(), CommandErr
         error = registration.maintain(is_healthy) => End::Rejected(error),
         never = checks => match never {},
     };
+    let was_registered = registration.is_registered();
     let mut deregistered = registration.remove().await;
     if let (Err(error), Some(_)) = (&deregistered, &program) {
         context.note_error(error);
         deregistered = Ok(()); // the command exits with the program's status
     }
     let delay = args.shutdown_delay;
-    if matches!(end, End::Signal(_)) && !delay.is_zero() && registration.has_succeeded() {
+    if matches!(end, End::Signal(_)) && !delay.is_zero() && was_registered {
         context.note(format_args!("stopping in {delay:?}"));
         _ = timeout(delay, wait_for_end(&mut signals, program.as_ref())).await;
     }

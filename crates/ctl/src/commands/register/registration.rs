@@ -94,9 +94,9 @@ impl<'a> Registration<'a> {
         }
     }
 
-    /// Whether the instance has been registered at some time.
-    pub fn has_succeeded(&self) -> bool {
-        self.has_succeeded.get()
+    /// Whether the instance has been registered, and not deregistered since.
+    pub fn is_registered(&self) -> bool {
+        self.is_stored.get()
     }
 
     /// Keeps the key in the store whenever the instance is healthy. Returns only if the first

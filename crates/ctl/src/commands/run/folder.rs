@@ -53,9 +53,9 @@ impl Recipe for Folder {
             variables = variables.and_then(|variables| variables.require_usable(last));
         }
         let content = variables.map(Rc::new);
-        // The cache has an earlier state, unless it is all that there is.
+        // An earlier state counts only if it is all that there is.
         if let Ok(variables) = &content
-            && (!reader.is_cached() || self.last.borrow().is_none())
+            && (!reader.is_earlier() || self.last.borrow().is_none())
         {
             self.last.replace(Some(Rc::clone(variables)));
         }

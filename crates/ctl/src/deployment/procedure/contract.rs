@@ -123,6 +123,10 @@ pub enum PlanKind {
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub kind: PlanKind,
+    /// The revision of the store at the job's start, if that differs from `began`.
+    pub started: Option<i64>,
+    /// The changes to the keys of `changed` since then, without those that have been reverted.
+    pub later_changes: Vec<(Bytes, i64)>,
     /// The revisions of the store before the keys were read, and afterward.
     pub began: i64,
     pub revision: i64,
@@ -132,7 +136,7 @@ pub struct Plan {
     pub has_trials: bool,
     /// The revisions of the open trials that it replaces.
     pub replaced: Vec<i64>,
-    /// The revisions in which the cluster has reverted a trial, since the first plan began.
+    /// The revisions in which the cluster has reverted a trial, since the job's start.
     pub reverts: Vec<i64>,
 }
 

@@ -31,6 +31,18 @@ impl Ending {
     }
 }
 
+/// Returns a line with all keys that plain writes have taken out of the trial, if there are any.
+fn describe_released(response: &TrialResponse) -> String {
+    let mut names: Vec<_> = response.released_keys.iter().map(|key| shown(key)).collect();
+    names.sort();
+    let keys = match response.released_count {
+        0 => return String::new(),
+        count if names.is_empty() => format!("{count} of the keys (see `callboard history`)"),
+        _ => names.join(", "),
+    };
+    format!("not reverted: {keys}, which another client has written\n")
+}
+
 impl Procedure {
     /// Ends a deployment that the watchers have confirmed.
     pub(super) fn succeed(&mut self) -> Step {
@@ -79,7 +91,7 @@ impl Procedure {
                 self.note_success();
                 return Step::Finish(Ok(()));
             }
-            Ok(response) => self.describe_end(&response),
+            Ok(response) => describe_released(&response) + &self.describe_end(&response),
             Err(error) if is_outage(&error) && self.has_time(ending.deadline) => {
                 if self.canceled.is_some() {
                     ending.failure.get_or_insert_with(unconfirmed);
@@ -105,7 +117,8 @@ impl Procedure {
     /// Says what has become of a change that was not accepted.
     fn describe_end(&self, response: &TrialResponse) -> String {
         let ended = response.end_revision;
-        let fact = format!("revision {ended} has the previous values");
+        let scope = if response.released_count > 0 { " of all other keys" } else { "" };
+        let fact = format!("revision {ended} has the previous values{scope}");
         match response.state() {
             TrialState::Reverted if self.has_bad_baseline() => format!(
                 "{fact}, but those were rejected too\n\

@@ -32,6 +32,8 @@ use crate::cluster::delivery::INTERVAL;
 
 /// The pause between two renewals of a trial.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// If the first read takes longer than this, other jobs may have started and written since the start.
+pub const LATE_START: Duration = Duration::from_secs(2);
 /// How long an outage is waited out, at the write and at the end of the trial.
 const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// How long the command may continue after a signal. CI systems kill it a few seconds later.
@@ -52,7 +54,7 @@ pub struct Procedure {
     progress: String,
     /// The report about the state before the change, if it has arrived in time.
     survey: Option<Report>,
-    /// The revision at which the first plan began. Later writes may be those of a newer job.
+    /// The revision of the store at the start. Later writes may be those of a newer job.
     since: Option<i64>,
     plan: Plan,
     was_prompted: bool,
@@ -71,6 +73,8 @@ pub struct Procedure {
     has_trial: bool,
     /// How that trial has ended, if a renewal has shown that.
     trial_end: Option<TrialResponse>,
+    /// Whether a renewal has shown that a plain write has given a key another value.
+    is_overwritten: bool,
     wait: Wait,
     ending: Option<Ending>,
 }
@@ -102,6 +106,7 @@ impl Procedure {
             written: 0..=0,
             has_trial: false,
             trial_end: None,
+            is_overwritten: false,
             wait: Wait::default(),
             ending: None,
         };
@@ -115,6 +120,7 @@ impl Procedure {
 
     /// Records the response to a renewal of the trial.
     pub fn renewed(&mut self, response: TrialResponse) {
+        self.is_overwritten |= response.is_overwritten;
         if !matches!(response.state(), TrialState::Open | TrialState::Unknown) {
             self.trial_end = Some(response);
         }

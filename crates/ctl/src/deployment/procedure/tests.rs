@@ -421,3 +421,36 @@ fn a_plain_write_without_a_response_is_traced() {
         check(case, Policy { reverts: false, ..ALL }, until_write("write"), rows);
     }
 }
+
+#[test]
+fn a_job_whose_first_read_was_late_fails_if_its_keys_have_changed_since_its_start() {
+    let late = |mod_revision| Plan { started: Some(4), ..change(9, mod_revision) };
+    let deleted = Plan { later_changes: vec![("/a".into(), 5)], ..late(0) };
+    let failure = "failure|/a was modified|nothing was written";
+    for (plan, step) in [(late(4), "review"), (late(5), failure), (deleted, failure)] {
+        check("late", ALL, vec![(9, survey("a=applied"), "plan")], [(9, planned(plan), step)]);
+    }
+}
+
+#[test]
+fn a_job_reverts_once_a_key_has_another_value_and_names_the_released_keys() {
+    let (mut procedure, _) = Procedure::start(ALL);
+    for (_, event, _) in until_wait() {
+        procedure.next(Duration::ZERO, event);
+    }
+    let released = |state: TrialState| TrialResponse {
+        state: state.into(),
+        released_keys: vec!["/a".into(), "/b".into()],
+        released_count: 2,
+        is_overwritten: true,
+        ..TrialResponse::default()
+    };
+    procedure.renewed(released(TrialState::Open));
+    assert_eq!(describe(procedure.next(Duration::ZERO, report("a=pending"))), REVERT);
+    let end = Event::Trial(Ok(released(TrialState::Reverted)));
+    let failure = describe(procedure.next(Duration::ZERO, end));
+    assert!(
+        failure.contains("not reverted: /a, /b") && failure.contains("other keys"),
+        "{failure}"
+    );
+}

@@ -51,13 +51,19 @@ impl Procedure {
         self.interruption().unwrap_or_else(|| self.report_step())
     }
 
-    /// Ends the wait after a signal, or if the trial is over.
+    /// Ends the wait after a signal, or if the trial can no longer be accepted.
     fn interruption(&mut self) -> Option<Step> {
-        let revision = self.written.end();
-        let event = if self.canceled.is_some() { "canceled" } else { "the trial has ended" };
-        let error =
-            CommandError::failure(format!("{event} before revision {revision} was confirmed"));
-        (self.canceled.is_some() || self.trial_end.is_some()).then(|| self.fail(error))
+        let event = if self.canceled.is_some() {
+            "canceled"
+        } else if self.is_overwritten {
+            "a key was modified concurrently"
+        } else if self.trial_end.is_some() {
+            "the trial has ended"
+        } else {
+            return None;
+        };
+        let message = format!("{event} before revision {} was confirmed", self.written.end());
+        Some(self.fail(CommandError::failure(message)))
     }
 
     fn report_step(&self) -> Step {

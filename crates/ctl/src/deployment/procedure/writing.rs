@@ -1,9 +1,9 @@
 //! The first phase of a deployment: from the survey of the watchers to the write.
 //!
 //! Nothing here waits for another job. A job writes as soon as it has read the keys, and never over a
-//! change that has arrived since, so jobs take effect in the order in which they have first read them.
+//! change that has arrived since its start, so an older job cannot overwrite a newer one.
 
-use std::{mem, ops::RangeInclusive};
+use std::{collections::BTreeSet, mem, ops::RangeInclusive};
 
 use callboard_client::{
     error::{CommandError, ExitStatus},
@@ -61,11 +61,13 @@ impl Procedure {
                         out a downgrade";
             return self.give_up(error.with_hint(hint));
         }
-        let is_repeated = self.since.is_some();
-        let since = *self.since.get_or_insert(plan.began);
+        let is_repeated = self.since.is_some() || plan.started.is_some();
+        let since = *self.since.get_or_insert(plan.started.unwrap_or(plan.began));
         let is_newer = |revision: i64| revision > since && !plan.reverts.contains(&revision);
-        let newer = plan.changed.iter().filter(|(_, revision)| is_repeated && is_newer(*revision));
-        let newer: Vec<_> = newer.map(|(key, _)| key.clone()).collect();
+        let changes = plan.changed.iter().chain(&plan.later_changes);
+        let newer = changes.filter(|(_, revision)| is_repeated && is_newer(*revision));
+        let newer: BTreeSet<_> = newer.map(|(key, _)| key).collect();
+        let newer: Vec<_> = newer.into_iter().cloned().collect();
         if let Some(revision) = plan.replaced.iter().find(|revision| **revision > since) {
             let message = format!("the deployment of revision {revision} has overtaken this one");
             return self.give_up(CommandError::failure(message).with_hint(text::DO_NOT_RETRY));

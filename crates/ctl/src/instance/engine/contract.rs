@@ -47,7 +47,8 @@ pub struct Unusable(pub String);
 #[derive(Debug)]
 pub struct Startup<C> {
     pub keys: KeyState<C>,
-    /// What its cache has from the last keys that it has accepted.
+    /// What its cache has from the last keys that it has accepted, or else what the keys produce at
+    /// their [`Baseline`].
     pub cached: Option<C>,
     /// What the target still has from an earlier run.
     pub installed: Option<C>,
@@ -69,6 +70,18 @@ pub struct Attempt {
     pub ranges: String,
     /// The create revision of the instance's key in the queue. 0 in a rejection.
     pub ticket: i64,
+    /// The revision just before the first change that the instance has not confirmed. `None` if it
+    /// knows none, and from release 0.10.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<i64>,
+}
+
+/// Where a starting instance finds confirmed values, while nobody has confirmed the current ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Baseline {
+    pub revision: i64,
+    /// The rejection because of which the instance must not start with the current values.
+    pub rejection: Option<StoredAttempt>,
 }
 
 /// An attempt as it was read.
@@ -126,7 +139,7 @@ pub enum Condition {
 /// Something that has happened.
 #[derive(Debug)]
 pub enum Input<C> {
-    /// The keys may have changed. `revision` is that of the event, or `None` after an interruption, in
+    /// The keys may have changed. `revision` is that of an event, or `None` after an interruption, in
     /// which the cluster may have been restored.
     Changed {
         revision: Option<i64>,

@@ -5,6 +5,7 @@
 //! from that the next order, the position in the queue and the report.
 
 mod contract;
+mod period;
 mod reading;
 mod report;
 mod rollout;
@@ -14,11 +15,15 @@ mod tests;
 
 use std::{mem, time::Duration};
 
-pub use self::contract::{
-    Attempt, CHECK_INTERVAL, Condition, Effect, Input, KeyState, KeysVersion, Order, Policy,
-    Position, Startup, StoredAttempt, Turn, Unusable,
+pub use self::{
+    contract::{
+        Attempt, Baseline, CHECK_INTERVAL, Condition, Effect, Input, KeyState, KeysVersion, Order,
+        Policy, Position, Startup, StoredAttempt, Turn, Unusable,
+    },
+    rollout::find_baseline,
 };
 use self::{
+    period::Period,
     reading::Reading,
     report::Reporter,
     rollout::Rollout,
@@ -57,6 +62,8 @@ pub struct Engine<C> {
     now: Duration,
     effects: Vec<Effect<C>>,
     latest: KeyState<C>,
+    /// The period of the latest keys. `None` if they come from the cache.
+    period: Option<Period>,
     reading: Reading,
     /// The order to which the target has not responded yet.
     ordered: Option<Installed<C>>,
@@ -64,7 +71,11 @@ pub struct Engine<C> {
     installed: Option<Installed<C>>,
     /// The last content that was confirmed.
     good: Option<C>,
-    /// The content in the cache, which stands in for `good` until there is one.
+    /// The content that was confirmed before that one.
+    earlier_good: Option<C>,
+    /// The last period in which the keys are known to have been confirmed.
+    baseline: Option<Period>,
+    /// The content of [`Startup::cached`], which stands in for `good` until there is one.
     cached: Option<C>,
     /// The failure of the latest keys, if the target no longer has them.
     failure: Option<Failure>,
@@ -88,10 +99,13 @@ impl<C: Clone + PartialEq> Engine<C> {
             now: Duration::ZERO,
             effects: Vec::new(),
             reading: Reading::new(keys.revision),
+            period: (!keys.ranges.is_empty()).then(|| Period::new(keys.revision, false)),
+            baseline: find_baseline(&keys, &attempts).map(|it| Period::new(it.revision, true)),
             latest: keys,
             ordered: None,
             installed: None,
             good: None,
+            earlier_good: None,
             cached: cached.filter(|_| policy.name.is_some()),
             failure: None,
             failed_checks: 0,
@@ -131,7 +145,7 @@ impl<C: Clone + PartialEq> Engine<C> {
     pub fn handle(&mut self, now: Duration, input: Input<C>) -> Vec<Effect<C>> {
         self.now = now;
         match (input, &mut self.rollout) {
-            (Input::Changed { revision }, _) => self.reading.changed(now, revision),
+            (Input::Changed { revision }, _) => self.changed(revision),
             (Input::Read(keys), _) => self.read(keys),
             (Input::Target(condition), _) => self.observe(condition),
             (Input::Moved { position, key }, Some(rollout)) => rollout.moved(position, key),
@@ -159,8 +173,31 @@ impl<C: Clone + PartialEq> Engine<C> {
         times.into_iter().flatten().filter(|at| *at > self.now && self.exit.is_none()).min()
     }
 
+    fn changed(&mut self, revision: Option<i64>) {
+        self.reading.changed(self.now, revision);
+        let targets = self.ordered.iter_mut().chain(&mut self.installed);
+        let periods =
+            targets.map(|it| &mut it.period).chain([&mut self.period, &mut self.baseline]);
+        periods.flatten().for_each(|period| period.changed(revision));
+    }
+
+    /// Begins the period of keys that have just been read, for everything that has their content.
+    fn begin_period(&mut self, keys: &KeyState<C>) {
+        let period = Period::new(keys.revision, self.reading.is_behind());
+        self.period = (!keys.ranges.is_empty()).then_some(period);
+        let Ok(content) = &keys.content else { return };
+        let targets = self.ordered.iter_mut().chain(&mut self.installed);
+        for target in targets.filter(|target| target.content == *content) {
+            target.period = self.period;
+        }
+        if self.good.as_ref() == Some(content) {
+            self.baseline = self.period;
+        }
+    }
+
     fn read(&mut self, keys: KeyState<C>) {
         self.reading.finished(keys.revision);
+        self.begin_period(&keys);
         // Adding a key and deleting it again leaves the same version.
         let is_written = self.reading.has_event_between(self.latest.revision, keys.revision)
             || keys.version != self.latest.version
@@ -224,9 +261,12 @@ impl<C: Clone + PartialEq> Engine<C> {
         let mut stage = self.stage();
         let is_free = self.ordered.is_none() && self.exit.is_none();
         let is_starting = self.is_on_first_try();
+        let skips_lock = is_free && stage == Stage::Due && self.is_failed_and_reverted();
+        let is_good = self.good.as_ref().is_some_and(|it| self.latest.content.as_ref() == Ok(it));
         let Some(rollout) = &mut self.rollout else { return is_free && stage == Stage::Due };
+        rollout.baseline = self.baseline.filter(|_| !is_good).map(Period::last_revision);
         // Until its first try has ended, the target has no good values to return to.
-        if stage == Stage::Due && (is_starting || self.exit.is_some()) {
+        if stage == Stage::Due && (is_starting || skips_lock || self.exit.is_some()) {
             stage = Stage::Unconfirmed(String::new());
         }
         if self.has_exited
@@ -237,6 +277,8 @@ impl<C: Clone + PartialEq> Engine<C> {
             return false;
         }
         let current_until = self.reading.current_until();
-        rollout.advance(self.now, &stage, &self.latest, current_until, &mut self.effects) && is_free
+        let has_turn =
+            rollout.advance(self.now, &stage, &self.latest, current_until, &mut self.effects);
+        skips_lock || (has_turn && is_free)
     }
 }

@@ -10,7 +10,7 @@ use callboard_client::output::shown;
 use callboard_common::named_watchers::{LockState, QueuePlace};
 use sha2::{Digest as _, Sha256};
 
-use super::{Attempt, Effect, KeyState, Position, Stage, StoredAttempt, Turn};
+use super::{Attempt, Baseline, Effect, KeyState, Position, Stage, StoredAttempt, Turn};
 
 /// An instance's part in a rolling lock.
 pub struct Rollout {
@@ -22,6 +22,8 @@ pub struct Rollout {
     /// The earliest time at which the lease of that key may expire.
     pub expires: Duration,
     pub problem: Option<String>,
+    /// The [`Attempt::baseline`] of its attempts.
+    pub baseline: Option<i64>,
     /// The keys must have reached this revision before they are compared with the attempts.
     revision_needed: i64,
     /// The key of the attempt that holds it back.
@@ -76,6 +78,19 @@ fn relation<C>(stored: &StoredAttempt, keys: &KeyState<C>) -> Relation {
     }
 }
 
+/// Returns the baseline of the attempts at `keys`, preferably that of a rejection.
+pub fn find_baseline<C>(keys: &KeyState<C>, attempts: &[StoredAttempt]) -> Option<Baseline> {
+    let digest = ranges_digest(keys);
+    let current = attempts.iter().filter(|stored| relation(stored, keys) == Relation::Current);
+    let (stored, revision) = current
+        .filter_map(|stored| Some((stored, stored.attempt.baseline?)))
+        .max_by_key(|(it, at)| (it.attempt.is_rejected, it.attempt.ranges == digest, *at))?;
+    // The rejection of other ranges may be about keys that this instance does not have.
+    let is_affected = stored.attempt.ranges == digest || keys.version.is_written_after(revision);
+    let rejection = (stored.attempt.is_rejected && is_affected).then(|| stored.clone());
+    Some(Baseline { revision, rejection })
+}
+
 impl Rollout {
     pub fn new(lock: String, name: String) -> Rollout {
         Rollout {
@@ -85,6 +100,7 @@ impl Rollout {
             key: String::new(),
             expires: Duration::ZERO,
             problem: None,
+            baseline: None,
             revision_needed: 0,
             held_back_by: None,
             record: Record::Unknown,
@@ -247,6 +263,7 @@ impl Rollout {
             version: keys.version,
             ranges: ranges_digest(keys),
             ticket: ticket.unwrap_or(0),
+            baseline: self.baseline.filter(|revision| *revision < keys.revision),
         };
         self.set_record(Some(attempt), effects);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use callboard_common::go_values::format_duration;
 
-use super::{CHECK_INTERVAL, Condition, Effect, Engine, Exit, KeysVersion, Order, Stage};
+use super::{CHECK_INTERVAL, Condition, Effect, Engine, Exit, KeysVersion, Order, Period, Stage};
 
 /// Why the latest keys have failed, and when they get another try.
 pub struct Failure {
@@ -17,6 +17,8 @@ pub struct Installed<C> {
     pub content: C,
     /// The last state of the keys that this content stands for.
     pub version: KeysVersion,
+    /// The last period in which the keys have produced this content, if one is known.
+    pub period: Option<Period>,
     /// When the target got the content.
     since: Duration,
     /// Since when it has been ready without interruption.
@@ -58,6 +60,7 @@ impl<C: Clone + PartialEq> Engine<C> {
         self.ordered = Some(Installed {
             content: content.clone(),
             version,
+            period: self.period.filter(|_| self.latest.content.as_ref() == Ok(&content)),
             since: self.now,
             ready_since: None,
             observed_at: self.now,
@@ -72,6 +75,16 @@ impl<C: Clone + PartialEq> Engine<C> {
     /// Whether the target has had no verdict since the start.
     pub(super) fn is_on_first_try(&self) -> bool {
         self.good.is_none() && !self.installed.as_ref().is_some_and(Installed::has_verdict)
+    }
+
+    /// Whether the check of the confirmed target is failing, and the keys have returned to the content that
+    /// was confirmed before. The target does not serve, so its restart need not wait for a turn.
+    pub(super) fn is_failed_and_reverted(&self) -> bool {
+        let is_failing = |it: &Installed<C>| {
+            it.ready_since.is_none() && matches!(it.stage(), Stage::Unhealthy(_))
+        };
+        self.installed.as_ref().is_some_and(is_failing)
+            && self.earlier_good.as_ref().is_some_and(|it| self.latest.content.as_ref() == Ok(it))
     }
 
     /// Lets the target stand for a new state of the keys that produces the same content. One that is edited
@@ -195,6 +208,8 @@ impl<C: Clone + PartialEq> Engine<C> {
             installed.is_confirmed = true;
             installed.problem = None;
             installed.rejection = None;
+            self.baseline = installed.period.or(self.baseline);
+            self.earlier_good = self.way_back(Some(&content)).or(self.earlier_good.take());
             self.good = Some(content);
             return;
         }

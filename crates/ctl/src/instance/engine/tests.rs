@@ -223,3 +223,68 @@ fn an_instance_that_starts_during_a_halt_prefers_its_last_accepted_values() {
         Fixture::start(name, Some("/lock"), startup, expected);
     }
 }
+
+#[test]
+fn only_a_failing_instance_whose_keys_return_skips_the_lock() {
+    let confirmed = || {
+        let mut fixture = Fixture::trying();
+        fixture.check(11, ready(), "");
+        fixture.check(13, ready(), "accept 5");
+        fixture.check(13, Input::Recorded, "queue(false)");
+        fixture
+    };
+    let mut failed = confirmed();
+    failed.check(20, unready(), "!apply");
+    failed.check(21, Input::Read(keys(8, "newer")), "queue(true)|!apply");
+    failed.check(22, Input::Read(keys(9, "good")), "queue(false)|apply good");
+
+    let mut queued = confirmed();
+    queued.check(20, unready(), "");
+    queued.check(21, ready(), "");
+    queued.check(21, Input::Read(keys(9, "good")), "queue(true)|!apply");
+    queued.check(22, unready(), "queue(false)|apply good");
+}
+
+#[test]
+fn an_attempt_has_the_revision_before_the_first_unconfirmed_change() {
+    let mut fixture = Fixture::trying();
+    let baseline = |fixture: &Fixture| fixture.attempt.as_ref().unwrap().baseline;
+    assert_eq!(baseline(&fixture), Some(4));
+    fixture.check(18, Input::Tick, "record rejection");
+    fixture.check(18, ready(), "");
+    fixture.check(20, ready(), "");
+    fixture.check(21, Input::Changed { revision: Some(9) }, "");
+    fixture.check(21, Input::Read(keys(9, "newer")), "record try");
+    assert_eq!(baseline(&fixture), Some(4));
+
+    // The try of `newer` succeeds, but the watches miss the first change after it.
+    fixture.check(21, Input::Recorded, "apply newer");
+    fixture.check(22, ready(), "");
+    fixture.check(23, Input::Changed { revision: None }, "");
+    fixture.check(23, Input::Changed { revision: Some(15) }, "");
+    fixture.check(23, Input::Read(keys(15, "newest")), "");
+    fixture.check(24, ready(), "record try");
+    assert_eq!(baseline(&fixture), Some(9));
+}
+
+#[test]
+fn only_a_rejection_of_its_own_keys_makes_a_starting_instance_depend_on_the_baseline() {
+    let changed = |change: fn(&mut Attempt)| {
+        let mut rejection = Fixture::rejection();
+        change(&mut rejection.attempt);
+        rejection
+    };
+    let elsewhere = || changed(|it| it.ranges.clear());
+    for (keys, attempt, expected) in [
+        (keys(5, "new"), Fixture::rejection(), Some(true)),
+        (keys(5, "new"), changed(|it| it.is_rejected = false), Some(false)),
+        (keys(5, "new"), changed(|it| it.baseline = None), None),
+        (keys(9, "newer"), Fixture::rejection(), None),
+        (keys(5, "new"), elsewhere(), Some(true)),
+        (keys(2, "good"), elsewhere(), Some(false)),
+    ] {
+        let found =
+            find_baseline(&keys, &[attempt]).map(|it| (it.revision, it.rejection.is_some()));
+        assert_eq!(found, expected.map(|must_wait| (4, must_wait)));
+    }
+}

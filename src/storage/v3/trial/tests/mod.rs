@@ -1,8 +1,10 @@
 //! Tests of the commands of trials.
 
+mod plain_writes;
+
 use super::*;
 use crate::{
-    command::{AuthChange, Command, Permission, TrackingChange, V3Op},
+    command::{AuthChange, Command, KeyRange, Permission, TrackingChange, V3Op},
     storage::{
         apply::Applied,
         mvcc::{TrackingError, codec, trials::TrialStatus},
@@ -155,7 +157,7 @@ fn only_a_user_who_may_write_all_keys_replaces_a_trial() {
 }
 
 #[test]
-fn only_a_plain_write_of_another_value_ends_a_trial() {
+fn at_version_0_10_only_a_plain_write_of_another_value_ends_a_trial() {
     let mut store = store();
     open(&mut store, 1, "a=2 -b");
     store.put("a", "2");
@@ -215,4 +217,25 @@ fn a_trial_survives_a_snapshot_and_holds_up_a_purge_and_is_reverted_by_a_restore
     assert_eq!((contents(&loaded), &*status(&loaded, 2)), (("a=1 b=1".into(), 6), "Restored"));
     let undone = loaded.state.trials().ended().map(|it| (it.undone.clone(), it.ended.0));
     assert_eq!(undone.collect::<Vec<_>>(), [(vec![Revision(4)], 5), (vec![Revision(5)], 6)]);
+}
+
+#[test]
+fn each_user_can_take_at_most_half_of_the_remaining_room() {
+    let mut store = store();
+    store.apply(Command::RaiseClusterVersionV0_11);
+    let mut ids = 1..;
+    let mut open_as = |store: &mut TestStore, user: &str, change: TrialChange| {
+        let caller = Some(AuthInfo { user: user.to_owned(), auth_revision: 0 });
+        apply_as(store, caller, ids.next().unwrap(), TrialOp::Open(change))
+    };
+    for (user, share) in [("ann", 512), ("bob", 256)] {
+        for _ in 0..share {
+            assert_eq!(open_as(&mut store, user, TrialChange::default()), "Open");
+        }
+        assert_eq!(open_as(&mut store, user, TrialChange::default()), "Trial(TooManyOfUser)");
+    }
+    let replacement = change(&store, "#600 a=2");
+    assert_eq!(open_as(&mut store, "bob", replacement), "Open");
+    let listed = |range| store.state.trials().open().filter(|it| it.is_listed_with(&range)).count();
+    assert_eq!([KeyRange::of_prefix(b""), keys("a")].map(listed), [768, 1]);
 }
