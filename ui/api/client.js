@@ -57,8 +57,11 @@ export async function signOut() {
   }
 }
 
-/** Sends a request in the current session. Throws an `ApiError` on failure. */
-export async function request(path, options = {}) {
+/**
+ * Sends a request in the current session. Throws an `ApiError` on failure. With `precedesWrite`, the
+ * end of the session also drops a change.
+ */
+export async function request(path, { precedesWrite = false, ...options } = {}) {
   const session = currentSession();
   const isWrite = ["PUT", "DELETE"].includes(options.method);
   const signal = AbortSignal.any([session.signal, options.signal].filter(Boolean));
@@ -71,7 +74,7 @@ export async function request(path, options = {}) {
     if (error.status !== 401 && !TOKEN_ERROR.test(error.message)) {
       throw Object.assign(error, { isWrite });
     }
-    if (!ROOT_ROUTE.test(path)) return requireSignIn(session, isWrite);
+    if (!ROOT_ROUTE.test(path)) return requireSignIn(session, isWrite || precedesWrite);
     await checkSession();
     throw new ApiError(403, "permission denied");
   }

@@ -24,5 +24,6 @@ mod services_view;
 mod sessions;
 mod sign_in;
 mod status;
+mod trials;
 mod views;
 mod watch_view;

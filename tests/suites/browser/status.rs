@@ -1,6 +1,5 @@
 //! Tests that the status lines and counts agree with the cluster's state.
 
-use serde_json::json;
 use test_support::{bursts::during_bursts, server::Server};
 
 use super::{
@@ -36,6 +35,7 @@ fn a_rejection_names_its_revision_and_keys() {
     }
     let reject = || dashboard.poll_once("/app/", 3, "watcher=web&rejected=not+a+number");
     let revision = "The rejected revision 3 changed /app/db/port, /app/workers";
+    dashboard.poll_once("/app/", 2, "watcher=web");
     reject();
     let page = dashboard.open("#/keys/app/mode");
     page.wait_text(&format!("1 rejected a change elsewhere (web). {revision}, but not this key"));
@@ -51,6 +51,21 @@ fn a_rejection_names_its_revision_and_keys() {
     reject();
     page.visit("#/keys/app/?history");
     page.wait_until(&format!("{marked} === 'true,true,false,false'"));
+}
+
+#[test]
+fn a_rejection_names_every_revision_that_may_be_the_cause() {
+    let dashboard = Dashboard::start();
+    for (key, value) in [("/app/mode", "slow"), ("/app/workers", "many"), ("/app/name", "x")] {
+        dashboard.put(key, value);
+    }
+    dashboard.poll_once("/app/", 2, "watcher=web");
+    for watcher in ["web", "new"] {
+        dashboard.poll_once("/app/", 4, &format!("watcher={watcher}&rejected=no"));
+    }
+    let page = dashboard.open("#/keys/app/");
+    page.wait_text("The rejected revisions 3 to 4 changed /app/workers, /app/name");
+    page.wait_text("revision 4 changed /app/name; an earlier revision may be the cause");
 }
 
 #[test]
@@ -105,19 +120,4 @@ fn deleted_keys_leave_the_search_results() {
     dashboard.delete("/a/port");
     page.wait_text("1 key found");
     assert_eq!(page.text_of(".search-results ul"), "/b/port");
-}
-
-#[test]
-fn an_open_trial_is_shown_until_it_ends() {
-    let dashboard = Dashboard::start();
-    dashboard.put("/app/mode", "slow");
-    let page = dashboard.open("#/keys/app/");
-    page.wait_text("Not watched");
-    dashboard.call(
-        "trials/open",
-        &json!({"id": 1, "writes": [{"key": "L2FwcC9uZXc=", "value": "MQ=="}]}),
-    );
-    page.wait_text("Revision 3 is on trial");
-    dashboard.call("trials/update", &json!({"id": 1, "action": "ACCEPT"}));
-    page.wait_until("!document.body.innerText.includes('on trial')");
 }

@@ -9,6 +9,7 @@ import { formatJson, inspect, isJsonText } from "../../components/value.js";
 import { confirmAction, notify, openDialog } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatDuration } from "../../util/format.js";
+import { confirmIfOnTrial } from "./trial-warnings.js";
 import { ValueField, hasLines } from "./value-field.js";
 
 const encoder = new TextEncoder();
@@ -206,8 +207,13 @@ export class Editor {
     const ttl = hasLostLease ? await promptTtl(base.ttl) : 0;
     if (ttl === null) return this.showTextArea();
     this.isSaving = true;
-    this.sent.add(text);
     for (const element of this.element.querySelectorAll(".buttons button")) element.disabled = true;
+    if (!(await confirmIfOnTrial(this.key, "Save"))) {
+      this.isSaving = false;
+      this.showTextArea();
+      return this.update(this.latest);
+    }
+    this.sent.add(text);
     try {
       const lease = hasLostLease ? null : base.lease;
       const written = await writeKey(this.key, encoder.encode(text), base.revision, lease, ttl);

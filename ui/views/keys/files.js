@@ -7,6 +7,7 @@ import { confirmAction, notify } from "../../components/widgets.js";
 import { h } from "../../util/dom.js";
 import { formatCount, formatSize } from "../../util/format.js";
 import { displayBytes, displayKey, keyToBytes, nameOf, textToKey } from "../../util/keys.js";
+import { confirmIfOnTrial, trialWarnings } from "./trial-warnings.js";
 
 /** Downloads bytes as a file named after their key. */
 export function download(key, bytes) {
@@ -40,10 +41,7 @@ export async function uploadFiles(folder) {
   for (const file of files) {
     const key = folder + textToKey(file.name);
     try {
-      const isStored =
-        (await writeKey(key, file, null)) ??
-        (await replaceWithFile(key, file, await readKey(key, { isHead: true })));
-      if (isStored) stored++;
+      if (await upload(key, file)) stored++;
     } catch (error) {
       notify(formatError(`Failed to upload ${file.name}`, error), "error");
     }
@@ -51,12 +49,25 @@ export async function uploadFiles(folder) {
   if (stored > 0) notify(`${formatCount(stored, "file")} uploaded.`);
 }
 
+/** Stores a file as a new key or, after confirmation, over an existing one. */
+async function upload(key, file) {
+  const read = () => readKey(key, { isHead: true });
+  // A trial may have deleted the key.
+  if ((await trialWarnings(key, { precedesWrite: true })).length > 0) {
+    const current = await read();
+    if (current) return replaceWithFile(key, file, current);
+    if (!(await confirmIfOnTrial(key, "Upload"))) return false;
+  }
+  return (await writeKey(key, file, null)) ?? replaceWithFile(key, file, await read());
+}
+
 /** Replaces a value with a file, after confirmation, if the key is still the version `current`. */
 export async function replaceWithFile(key, file, current) {
   const text =
     `The value of ${displayKey(key)} (${formatSize(current?.size ?? 0)}) ` +
     `will be replaced with ${file.name} (${formatSize(file.size)}).`;
-  if (!(await confirmAction("Replace the value?", text, "Replace"))) return false;
+  const content = [h("p", null, text), await trialWarnings(key)];
+  if (!(await confirmAction("Replace the value?", content, "Replace"))) return false;
   const written = await writeKey(key, file, current ? current.revision : null, current?.lease);
   if (!written) throw new Error("the key has changed in the meantime. Review it and try again");
   return true;

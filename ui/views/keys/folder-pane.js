@@ -15,6 +15,7 @@ import { uploadFiles } from "./files.js";
 import { FolderTable } from "./folder-table.js";
 import { TITLE_ID, header, tabs } from "./header.js";
 import { KeyHistory } from "./history.js";
+import { trialWarnings } from "./trial-warnings.js";
 import { watchersLine } from "./watchers.js";
 
 /** Deleting more keys than this requires typing their count as confirmation. */
@@ -121,9 +122,12 @@ export class FolderPane {
     fill(this.note, h("p", null, text, undo));
   }
 
-  confirmDeletion(keys) {
+  async confirmDeletion(keys) {
     const title = `Delete ${formatCount(keys, "key")} in ${displayKey(this.key)}?`;
-    const text = "The folder and all its contents will be deleted.";
+    const text = [
+      h("p", null, "The folder and all its contents will be deleted."),
+      await trialWarnings(this.key, { isFolder: true }),
+    ];
     if (keys <= TYPED_CONFIRMATION_THRESHOLD) return confirmAction(title, text, "Delete", true);
     const digits = String(keys).replace(/\B(?=(\d{3})+$)/g, ",?");
     const field = h("input", {
@@ -133,10 +137,7 @@ export class FolderPane {
       inputmode: "numeric",
       title: `Type ${keys}`,
     });
-    const content = [
-      h("p", null, text),
-      h("label", null, `Type the number of keys (${keys}) to confirm`, field),
-    ];
+    const content = [text, h("label", null, `Type the number of keys (${keys}) to confirm`, field)];
     return confirmAction(title, content, "Delete", true);
   }
 

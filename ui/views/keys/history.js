@@ -4,12 +4,14 @@ import { readChanges } from "../../api/changes.js";
 import { formatError } from "../../api/errors.js";
 import { readKey, writeKey } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
+import { listTrials } from "../../api/trials.js";
 import { renderDiff } from "../../components/diff.js";
 import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { button, fill, h, update } from "../../util/dom.js";
 import { formatSize, formatTime } from "../../util/format.js";
 import { displayKey, displayText } from "../../util/keys.js";
 import { download } from "./files.js";
+import { trialWarnings } from "./trial-warnings.js";
 
 const PAGE_CHANGES = 20;
 
@@ -49,7 +51,7 @@ export class KeyHistory {
   constructor(key, isFolder = false) {
     this.key = key;
     this.isFolder = isFolder;
-    this.rejections = new Map();
+    this.rejections = [];
     this.changedNotice = h("p", { role: "status" });
     this.list = h("ol", { class: "changes", "aria-label": "Changes" });
     this.footer = h("p", { class: "muted", role: "status" });
@@ -80,13 +82,17 @@ export class KeyHistory {
     }
   }
 
-  /** Marks the versions that watchers reject. `rejections` maps revisions to their names. */
+  /** Marks the versions that watchers reject. `rejections` are `{ name, first, revision }`. */
   markRejected(rejections) {
     this.rejections = rejections;
     for (const mark of this.list.querySelectorAll(".rejection")) {
-      const names = rejections.get(Number(mark.dataset.revision));
+      const marked = Number(mark.dataset.revision);
+      const found = rejections.filter(
+        ({ first, revision }) => (first ?? revision) <= marked && marked <= revision,
+      );
+      const names = found.map(({ name }) => displayText(name)).join(", ");
       mark.hidden = !names;
-      update(mark, names && `rejected by ${names.map(displayText).join(", ")}`);
+      update(mark, names && `rejected by ${names}`);
     }
   }
 
@@ -95,9 +101,12 @@ export class KeyHistory {
     fill(this.footer, "Loading…");
     try {
       const page = await readChanges(this.key, this.isFolder, PAGE_CHANGES, shown.oldest);
+      const oldest = page.changes.at(-1);
+      const trials =
+        oldest && (await listTrials(this.key, this.isFolder, { endedAfter: oldest.revision - 1 }));
       if (shown !== this.shown) return;
       for (const change of page.changes) {
-        this.list.append(this.item(change, !shown.keys.has(change.key)));
+        this.list.append(this.item(change, !shown.keys.has(change.key), trials));
         if (!shown.oldest) this.list.querySelector("details").open = true;
         shown.keys.add(change.key);
         shown.oldest = change;
@@ -119,7 +128,7 @@ export class KeyHistory {
   }
 
   /** Renders a change. `isNewest` says that it is the last one to its key. */
-  item(change, isNewest) {
+  item(change, isNewest, { reverts, failed }) {
     const content = h("div", { class: "change" });
     const { key, revision, time, user, after } = change;
     const kind = kindOf(change);
@@ -136,6 +145,8 @@ export class KeyHistory {
         `revision ${revision}`,
         after && ` · ${formatSize(after.bytes.length)}`,
       ),
+      reverts.has(revision) && h("span", { class: "warning" }, "automatic revert"),
+      failed.has(revision) && h("span", { class: "bad" }, "failed deployment"),
       h("span", { class: "rejection bad", "data-revision": revision }),
     );
     const details = h(
@@ -180,7 +191,8 @@ export class KeyHistory {
       const difference = renderDiff(current && current.bytes, earlier.bytes);
       const keepsLease = h("input", { type: "checkbox", checked: Boolean(earlier.lease) });
       const title = `Restore the value from revision ${earlier.revision}?`;
-      const content = [describeExpiry(earlier, current, keepsLease), difference];
+      const warnings = await trialWarnings(key, { restored: earlier.revision });
+      const content = [warnings, describeExpiry(earlier, current, keepsLease), difference];
       if (!(await confirmAction(title, content, "Restore"))) return;
       const lease = keepsLease.checked ? current?.lease : null;
       const written = await writeKey(key, earlier.bytes, current ? current.revision : null, lease);

@@ -17,6 +17,7 @@ import { Editor, hasDraft } from "./editor.js";
 import { chooseFiles, download, replaceWithFile } from "./files.js";
 import { header, tabs } from "./header.js";
 import { KeyHistory } from "./history.js";
+import { trialWarnings } from "./trial-warnings.js";
 import { watchersLine } from "./watchers.js";
 
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
@@ -163,16 +164,11 @@ export class KeyPane {
   /** Deletes the key, but only if the displayed version is still current. */
   async delete() {
     const { revision } = this.current;
-    if (
-      !(await confirmAction(
-        `Delete ${displayKey(this.key)}?`,
-        "The value remains in the key's history for as long as that is kept.",
-        "Delete",
-        true,
-      ))
-    ) {
-      return;
-    }
+    const content = [
+      h("p", null, "The value remains in the key's history for as long as that is kept."),
+      await trialWarnings(this.key),
+    ];
+    if (!(await confirmAction(`Delete ${displayKey(this.key)}?`, content, "Delete", true))) return;
     try {
       if (!(await deleteKey(this.key, revision))) {
         notify("Delete failed: another client modified the key. Review it and try again.", "error");

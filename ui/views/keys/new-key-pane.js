@@ -9,6 +9,7 @@ import { button, fill, h } from "../../util/dom.js";
 import { displayKey, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute } from "../../util/routes.js";
 import { header } from "./header.js";
+import { confirmIfOnTrial } from "./trial-warnings.js";
 import { ValueField } from "./value-field.js";
 
 const UNITS = { seconds: 1, minutes: 60, hours: 3600, days: 86400 };
@@ -120,6 +121,7 @@ export class NewKeyPane {
       return;
     }
     fill(this.error);
+    if (!(await confirmIfOnTrial(key, "Create"))) return;
     try {
       const written = await writeKey(key, this.value.text, null, null, seconds);
       if (!written) {

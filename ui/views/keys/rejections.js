@@ -1,8 +1,8 @@
-// Finds the revision that a named watcher rejects, and the keys that this revision has changed.
+// Finds the revisions that a named watcher rejects, and the keys that they have changed.
 //
-// A watcher rejects the state of its keys, which is the state since their last change. The report on
-// watchers does not name that revision, but with `changed_after` it counts a watcher as rejecting
-// only if its keys have changed later. A binary search therefore finds the revision.
+// A watcher rejects the state of its keys, so any change since its last confirmation may be the cause.
+// The report on watchers does not name the last of them, but with `changed_after` it counts a watcher
+// as rejecting only if its keys have changed later. A binary search therefore finds that revision.
 
 import { readChanges } from "../../api/changes.js";
 import { getJson } from "../../api/client.js";
@@ -11,8 +11,10 @@ import { getJson } from "../../api/client.js";
 const WATCHERS_MAX = 100;
 /** The maximum number of keys that are named for a revision. */
 const KEYS_MAX = 5;
+/** The maximum number of changes that are read to find the first rejected one. */
+const CHANGES_MAX = 20;
 
-/** @typedef {{ name: string, user: string, state: string }} NamedWatcher */
+/** @typedef {{ name: string, user: string, state: string, applied_revision?: number }} NamedWatcher */
 
 /**
  * @typedef {object} Report A response of `/watchers`.
@@ -23,10 +25,11 @@ const KEYS_MAX = 5;
 
 /**
  * @typedef {object} Rejection
- * @property {number} revision
- * @property {string[]} keys The first keys that the revision has changed.
+ * @property {number | null} first The first revision that may be the cause, if that is known.
+ * @property {number} revision The last one.
+ * @property {string[]} keys The first keys that these revisions have changed.
  * @property {boolean} hasMoreKeys
- * @property {boolean} isOfSelection Whether it has changed the selected key or folder.
+ * @property {boolean} isOfSelection Whether a change to the selected key or folder may be the cause.
  */
 
 /** @param {NamedWatcher} watcher */
@@ -67,17 +70,20 @@ export class RejectionFinder {
     };
     /** @type {Map<string, Rejection | null>} */
     const found = new Map();
-    for (const id of watchers.map(idOf)) found.set(id, await this.findOne(id, revision, report));
+    for (const watcher of watchers) {
+      found.set(idOf(watcher), await this.findOne(watcher, revision, report));
+    }
     this.known = found;
     return [...found.values()];
   }
 
   /**
-   * @param {string} id
+   * @param {NamedWatcher} rejecting
    * @param {number} current
    * @param {(filter: string) => Promise<Report>} report
    */
-  async findOne(id, current, report) {
+  async findOne(rejecting, current, report) {
+    const id = idOf(rejecting);
     /** @param {Report} report */
     const isRejecting = ({ named }) =>
       named.watchers.some((watcher) => idOf(watcher) === id && watcher.state === "rejected");
@@ -90,42 +96,51 @@ export class RejectionFinder {
     // The rejected change could be outside the scope, and then a harmless one would be blamed.
     const isContained = all.watchers.every(({ key }) => key.startsWith(this.scope));
     if (!isContained || !isRejecting(all)) return null;
-    return this.describe(await findFirstFalse(current, rejectsLater));
+    return this.describe(await findFirstFalse(current, rejectsLater), rejecting.applied_revision);
   }
 
   /**
-   * Looks up the keys of a revision. Returns `null` if the history no longer has them.
+   * Looks up the changes up to `revision` since the one that was `applied`. Returns `null` if the
+   * history no longer has any.
    *
    * @param {number} revision
+   * @param {number | undefined} applied
    * @returns {Promise<Rejection | null>}
    */
-  async describe(revision) {
+  async describe(revision, applied) {
     const { key, isFolder } = this.selection;
-    const keys = await changedKeys(this.scope, true, revision, KEYS_MAX + 1);
-    if (keys.length === 0) return null;
+    const after = Math.min(applied ?? revision, revision - 1);
+    const { changes, isComplete } = await changesBetween(this.scope, true, after, revision);
+    if (changes.length === 0) return null;
+    const keys = [...new Set(changes.map((change) => change.key))];
+    const first = isComplete ? changes[0].revision : after + 1;
+    const own = await changesBetween(key, isFolder, after, revision);
     return {
+      first: applied === undefined ? null : first,
       revision,
-      keys: keys.slice(0, KEYS_MAX).reverse(),
-      hasMoreKeys: keys.length > KEYS_MAX,
-      isOfSelection: (await changedKeys(key, isFolder, revision, 1)).length > 0,
+      keys: keys.slice(0, KEYS_MAX),
+      hasMoreKeys: keys.length > KEYS_MAX || !isComplete,
+      isOfSelection: applied === undefined || own.changes.length > 0 || !own.isComplete,
     };
   }
 }
 
 /**
- * Returns up to `limit` of the keys that a revision has changed, unless it has been compacted.
+ * Returns the last changes after the revision `after` and up to `last`, oldest first, and whether
+ * those are all.
  *
  * @param {string} key
  * @param {boolean} isFolder
- * @param {number} revision
- * @param {number} limit
- * @returns {Promise<string[]>}
+ * @param {number} after
+ * @param {number} last
  */
-async function changedKeys(key, isFolder, revision, limit) {
-  const page = await readChanges(key, isFolder, limit, { revision: revision + 1 });
+async function changesBetween(key, isFolder, after, last) {
+  const page = await readChanges(key, isFolder, CHANGES_MAX, { revision: last + 1 });
   /** @type {{ key: string, revision: number }[]} */
-  const changes = revision > page.compactRevision ? page.changes : [];
-  return changes.filter((change) => change.revision === revision).map((change) => change.key);
+  const listed = page.changes;
+  const changes = listed.filter(({ revision }) => revision > Math.max(after, page.compactRevision));
+  const isCut = page.hasMore && changes.length === listed.length;
+  return { changes: changes.reverse(), isComplete: !isCut && after >= page.compactRevision };
 }
 
 /**

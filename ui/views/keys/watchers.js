@@ -3,6 +3,7 @@
 import { getJson } from "../../api/client.js";
 import { writeAccess } from "../../api/permissions.js";
 import { isReadingLocally } from "../../api/quorum.js";
+import { listTrials } from "../../api/trials.js";
 import { h, update } from "../../util/dom.js";
 import { formatNumber } from "../../util/format.js";
 import { ancestorsOf, displayKey, displayText } from "../../util/keys.js";
@@ -16,6 +17,7 @@ const NAMED_MAX = 3;
 const MEANING =
   "A watcher is current once the change is written to its connection. " +
   "Its program may not have applied it yet.";
+const WITHHELD = "Watchers and their rejections are shown only to users who may write here";
 
 /**
  * Creates the line for a key or a folder, and keeps it up to date until `signal` is aborted. Rejected
@@ -23,17 +25,37 @@ const MEANING =
  */
 export function watchersLine(key, isFolder, signal, history) {
   const element = h("p", { class: "watchers muted", title: MEANING });
-  poll({ key, isFolder }, signal, (report, rejections) => {
+  const show = (report, rejections) => {
     update(element, report && describe(report, rejections, isFolder));
-    history?.markRejected(namesByRevision(rejections));
+    const known = [...rejections].filter(([, rejection]) => rejection);
+    history?.markRejected(known.map(([{ name }, rejection]) => ({ name, ...rejection })));
+  };
+  writeAccess().then(async (access) => {
+    const mayList =
+      isReadingLocally() || (isFolder ? access.allowsAllIn(key) : access.allowsKey(key));
+    if (mayList) await poll({ key, isFolder }, access, signal, show);
+    await pollTrials({ key, isFolder }, signal, element);
   });
   return element;
 }
 
+/** Shows the open trials to a user who may not list the watchers. */
+async function pollTrials({ key, isFolder }, signal, element) {
+  while (!signal.aborted) {
+    await waitUntilVisible(signal);
+    try {
+      const { open } = await listTrials(key, isFolder, { signal });
+      update(element, WITHHELD, open.map(describeTrial));
+    } catch (error) {
+      update(element, WITHHELD, error.status === 403 && ". Trials are shown for each key");
+      if (error.status === 403) return;
+    }
+    await sleep(POLL_MILLISECONDS, signal);
+  }
+}
+
 /** Calls `show` with each report, and with a `Map` from its rejecting watchers to what they reject. */
-async function poll({ key, isFolder }, signal, show) {
-  const access = await writeAccess();
-  if (!isReadingLocally() && !(isFolder ? access.allowsAllIn(key) : access.allowsKey(key))) return;
+async function poll({ key, isFolder }, access, signal, show) {
   const target = `/watchers?${isFolder ? "prefix" : "key"}=${key}&limit=${NAMED_MAX}`;
   const folders = ancestorsOf(key).concat(isFolder ? key : []);
   const scope = folders.find((folder) => access.allowsAllIn(folder));
@@ -52,14 +74,6 @@ async function poll({ key, isFolder }, signal, show) {
     }
     await sleep(POLL_MILLISECONDS, signal);
   }
-}
-
-function namesByRevision(rejections) {
-  const names = new Map();
-  for (const [{ name }, rejection] of rejections) {
-    if (rejection) names.set(rejection.revision, [...(names.get(rejection.revision) ?? []), name]);
-  }
-  return names;
 }
 
 function describe(report, rejections, isFolder) {
@@ -110,18 +124,21 @@ function describeNamed(named, rejections) {
   return ["applied", "pending", "rejected"].map(part);
 }
 
-/** Names each rejected revision and its keys. */
+/** Names each range of rejected revisions and its keys. */
 function describeRevisions(rejections, isFolder) {
   const known = [...rejections.values()].filter(Boolean);
-  const byRevision = new Map(known.map((rejection) => [rejection.revision, rejection]));
+  const byRevision = new Map(known.map((it) => [`${it.first} ${it.revision}`, it]));
   const link = (key, at) => [
     at > 0 && ", ",
     h("a", { class: "in-text", href: keyRoute(key, "history") }, displayKey(key)),
   ];
-  return [...byRevision.values()].map(({ revision, keys, hasMoreKeys, isOfSelection }) => [
-    `. The rejected revision ${revision} changed `,
+  return [...byRevision.values()].map(({ first, revision, keys, hasMoreKeys, isOfSelection }) => [
+    (first ?? revision) < revision
+      ? `. The rejected revisions ${first} to ${revision} changed `
+      : `. The rejected revision ${revision} changed `,
     keys.map(link),
     hasMoreKeys && " and other keys",
     !isOfSelection && `, but not this ${isFolder ? "folder" : "key"}`,
+    first === null && "; an earlier revision may be the cause",
   ]);
 }
