@@ -105,6 +105,20 @@ fn a_plain_apply_takes_the_keys_that_match_its_file_out_of_a_trial() {
 }
 
 #[test]
+fn a_revert_takes_the_keys_that_have_their_earlier_values_out_of_a_trial() {
+    let server = start_server(&[]);
+    let earlier = revision(&server);
+    expect(&server, "put /app/color red", 0, &[]);
+    let mut job = start_logged(&server, "job", &format!("put /app/color green {DEPLOY}"));
+    wait_for_log(&job, "OK");
+    let line = format!("revert /app/ --to={earlier} -y");
+    expect(&server, &line, 0, &["/app/color out of an open trial"]);
+    job.signal(Signal::INT);
+    job.wait_exit();
+    assert_eq!(folder(&server), "color green size 1");
+}
+
+#[test]
 fn a_plain_apply_finds_the_trials_of_a_user_who_may_access_only_the_keys_of_its_file() {
     let server = start_server(&["--bcrypt-cost=4"]);
     for line in [

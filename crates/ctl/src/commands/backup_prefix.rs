@@ -8,11 +8,13 @@ use callboard_client::{context::Context, error::CommandError, output::shown};
 use jiff::Timestamp;
 
 use super::backup_compare;
+use crate::deployment::current_revision;
 use crate::keys::{
     changes::{self, PendingWrite, PlannedChange},
     directories::Directories,
     folders::range_of,
     lifetime::Lifetimes,
+    on_trial::with_keys_on_trial,
     writer::OnConflict,
 };
 
@@ -79,7 +81,14 @@ async fn apply_differences(
     if let Some(dir) = &options.recorded_in {
         backup_compare::check_recorded(context, options.backup_cluster, dir).await?;
     }
+    let range = range_of(&contents.prefix);
+    let revision = current_revision(context, contents.prefix.clone()).await?;
     let changes = plan_keys(context, contents, options).await?;
+    let writes = if options.dry_run {
+        changes.clone()
+    } else {
+        Box::pin(with_keys_on_trial(context, &range, revision, &changes, &contents.leased)).await?
+    };
     let directories = Directories::new(context).await?;
     let missing = directories.missing(&contents.directories).await?;
     let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
@@ -88,7 +97,7 @@ async fn apply_differences(
         context.note(format_args!("skipping empty directories (the v2 API is disabled): {count}"));
         Vec::new()
     });
-    if changes.is_empty() && missing.is_empty() {
+    if writes.is_empty() && missing.is_empty() {
         context.note("no differences");
         return Ok(false);
     }
@@ -109,7 +118,7 @@ async fn apply_differences(
         context.note(format_args!("dry run: would write these changes ({summary})"));
         return Ok(true);
     }
-    let pending = PendingWrite::prepare(context, &changes, OnConflict::Skip).await?;
+    let pending = PendingWrite::prepare(context, &writes, OnConflict::Skip).await?;
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let question = "These keys may be older than the requested restore point. Use them anyway?";
     let mut is_earlier = options.unconfirmed_earlier;

@@ -15,6 +15,7 @@ use crate::keys::{
     folders::number_of_keys,
     history_points::{self, HistoryPoint},
     last_change,
+    on_trial::with_keys_on_trial,
     reversal::{Reversal, Scope},
     undone::UndoneTrials,
     writer::OnConflict,
@@ -117,8 +118,14 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         }
         context.note(message);
     }
+    let writes = if args.to.is_some() && !args.dry_run && !reversal.is_incomplete {
+        let (range, left_out) = (target.range(), &reversal.unknown_keys);
+        Box::pin(with_keys_on_trial(context, &range, present, changes, left_out)).await?
+    } else {
+        changes.clone()
+    };
     let mut written = None;
-    if changes.is_empty() {
+    if writes.is_empty() {
         let subject = if reversal.is_partial { "the rest of " } else { "" };
         say(format!("no changes: {subject}{name} already matches revision {revision}"))?;
     } else if args.dry_run {
@@ -127,7 +134,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         // With --to, the result does not depend on the current values, unless a user has reviewed them.
         let insists = args.to.is_some() && (args.yes || !context.is_interactive());
         let on_conflict = if insists { OnConflict::Insist } else { OnConflict::KeepAtomic };
-        let pending = PendingWrite::prepare(context, changes, on_conflict).await?;
+        let pending = PendingWrite::prepare(context, &writes, on_conflict).await?;
         let question = format!("Revert to revision {revision} ({summary})?");
         if !args.yes && !context.confirm(&question)? {
             return Err(CommandError::failure("nothing was changed"));

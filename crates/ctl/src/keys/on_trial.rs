@@ -1,7 +1,9 @@
-//! Keeps the revert of a trial from undoing a command that makes the store match a file.
+//! Keeps the revert of a trial from undoing a command that makes the store match a file or an earlier state.
 //!
 //! Such a command writes only the keys that differ. A key that matches because of an open trial must be
 //! written too, which takes it out of that trial.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use callboard_client::{
@@ -65,7 +67,7 @@ impl<F: Fn(&[u8]) -> bool> NamedKeys<'_, F> {
         if trials.releases_keys {
             self.add_keys_on_trial(&trials, &mut changes).await?;
         } else {
-            self.check_no_trial(&trials, &changes)?;
+            check_no_trial(&trials, &changes, |key| self.names(key))?;
         }
         Ok(changes)
     }
@@ -149,35 +151,74 @@ impl<F: Fn(&[u8]) -> bool> NamedKeys<'_, F> {
             }
         }
         changes.sort_by(|a, b| a.key.cmp(&b.key));
-        if !added.is_empty() {
-            let keys = list_of_keys(&added);
-            self.context.note(format_args!(
-                "also taking {keys} out of an open trial, whose revert would undo this command"
-            ));
-        }
+        note_taken(self.context, &added);
         Ok(())
     }
+}
 
-    /// At cluster version 0.10, fails if a key matches the file only because of a trial that would
-    /// outlast `changes`, since the cluster may yet revert that.
-    fn check_no_trial(
-        &self,
-        trials: &ListTrialsResponse,
-        changes: &[PlannedChange],
-    ) -> Result<(), CommandError> {
-        for trial in &trials.open {
-            if let Some(key) = trial.keys.iter().find(|key| self.names(key))
-                && !trial.keys.iter().any(|key| has_change(changes, key))
-            {
-                let (key, revision) = (shown(key), trial.revision);
-                let message =
-                    format!("{key} is on trial since revision {revision}, and may be reverted");
-                let hint = "nothing was written; wait for that deployment, or replace it with `apply --applied-by`";
-                return Err(CommandError::failure(message).with_hint(hint));
-            }
-        }
-        Ok(())
+/// For a command that returns `range` to an earlier state: returns its `changes`, which were planned
+/// at `revision` or later, and a write of each key that has that state only because of a trial. Keys that
+/// expire or are `left_out` stay in their trials.
+pub async fn with_keys_on_trial(
+    context: &Context,
+    range: &RangeRequest,
+    revision: i64,
+    changes: &[PlannedChange],
+    left_out: &[Bytes],
+) -> Result<Vec<PlannedChange>, CommandError> {
+    let mut trials = list_trials(context, range, i64::MAX).await?.unwrap_or_default();
+    trials.open.retain(|trial| trial.revision <= revision);
+    let left_out: BTreeSet<&Bytes> = left_out.iter().collect();
+    let mut writes = changes.to_vec();
+    writes.sort_by(|a, b| a.key.cmp(&b.key));
+    if !trials.releases_keys {
+        check_no_trial(&trials, &writes, |key| !left_out.contains(key))?;
+        return Ok(writes);
     }
+    let mut keys: Vec<Bytes> = trials.open.into_iter().flat_map(|trial| trial.keys).collect();
+    keys.retain(|key| !left_out.contains(key) && !has_change(&writes, key));
+    let (current, mut added) =
+        (read_keys(context, keys.iter().cloned(), revision).await?, Vec::new());
+    for (key, before) in keys.into_iter().zip(current) {
+        if before.as_ref().is_none_or(|it| it.lease == 0) {
+            added.push(key.clone());
+            let after = before.as_ref().map(|it| it.value.clone());
+            writes.push(PlannedChange { key, before, after });
+        }
+    }
+    writes.sort_by(|a, b| a.key.cmp(&b.key));
+    note_taken(context, &added);
+    Ok(writes)
+}
+
+fn note_taken(context: &Context, keys: &[Bytes]) {
+    if !keys.is_empty() {
+        let keys = list_of_keys(keys);
+        context.note(format_args!(
+            "also taking {keys} out of an open trial, whose revert would undo this command"
+        ));
+    }
+}
+
+/// At cluster version 0.10, fails if a key of the command matches only because of a trial that would
+/// outlast `changes`, since the cluster may yet revert that.
+fn check_no_trial(
+    trials: &ListTrialsResponse,
+    changes: &[PlannedChange],
+    is_own: impl Fn(&Bytes) -> bool,
+) -> Result<(), CommandError> {
+    for trial in &trials.open {
+        if let Some(key) = trial.keys.iter().find(|key| is_own(key))
+            && !trial.keys.iter().any(|key| has_change(changes, key))
+        {
+            let (key, revision) = (shown(key), trial.revision);
+            let message =
+                format!("{key} is on trial since revision {revision}, and may be reverted");
+            let hint = "nothing was written; wait for that deployment, or replace it with `apply --applied-by`";
+            return Err(CommandError::failure(message).with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Whether sorted changes include one to `key`.

@@ -56,7 +56,7 @@ pub struct Reversal {
     /// The number of keys of locks and elections, which are always left out.
     locks: u64,
     /// Whether it is unknown which other keys have changed.
-    is_incomplete: bool,
+    pub is_incomplete: bool,
     /// Whether keys are left out for any reason.
     pub is_partial: bool,
 }
