@@ -177,10 +177,10 @@ impl Refresher {
                 let (head, body) = response.await.ok()?;
                 members(&body).filter(|_| head.status == StatusCode::OK)
             };
-            match timeout(RESPONSE_TIMEOUT, list).await {
-                Ok(Some(members)) => return Some(client_addresses(&members)),
-                _ => debug!(endpoint = endpoint.name, "cannot fetch the member list"),
+            if let Ok(Some(members)) = timeout(RESPONSE_TIMEOUT, list).await {
+                return Some(client_addresses(&members));
             }
+            debug!(endpoint = endpoint.name, "cannot fetch the member list");
         }
         None
     }
