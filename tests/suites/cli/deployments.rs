@@ -159,7 +159,7 @@ fn a_concurrent_change_is_neither_overwritten_nor_taken_for_success() {
         let before = revision(&server);
         let apply = "apply app.yaml /app/ --applied-by=1 --revert-on-failure";
         // The rest of the error depends on whether the job first sees the verdict or the write.
-        expect(&server, apply, 1, &["not reverted: /app/size", "values of all other keys"]);
+        expect(&server, apply, 1, &["not reverted: /app/size", "values of its other keys"]);
         assert_eq!(folder(&server), "color green size other");
         assert_eq!(revision(&server), before + 3);
         eventually(|| (read(&server, "out") == "color green\n").then_some(()).ok_or("not green"));

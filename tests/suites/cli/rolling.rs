@@ -25,6 +25,7 @@ const RELOAD: &str = "#!/bin/sh\nwhile test -e hold; do sleep 0.1; done\n";
 const PROGRAM: &str = r#"#!/bin/sh
 echo "$1 $COLOR" >> journal
 test "$COLOR" != bad || exit 9
+test "$COLOR" != once || mkdir once || exit 9
 exec sleep 600
 "#;
 
@@ -68,6 +69,26 @@ impl Fleet {
             "run|/app/|--restart|--watcher=NAME|--min-uptime=3s|--rolling-lock=/locks/web/|--|\
              ./program|NAME",
         )
+    }
+
+    fn start_another(&self, name: &str) -> Process {
+        let options = format!("--restart --watcher={name} --rolling-lock=/locks/web");
+        let line = format!("run /app/ {options} -- ./program {name}");
+        running::start(&self.server, &line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Starts another instance once `bad` is rejected, and returns its first color.
+    fn first_color_after_bad(&self) -> String {
+        self.put("bad");
+        self.tried("bad", 1);
+        self.wait_for_list("1 rejected");
+        eventually(|| {
+            let attempts = succeed(&self.server, "get /locks/web/tried --prefix").stdout;
+            if attempts.contains(r#""rejected":true"#) { Ok(()) } else { Err(attempts) }
+        });
+        let _late = self.start_another("late");
+        let first = || self.journal().into_iter().find(|(name, _)| name == "late");
+        eventually(|| first().ok_or("no start")).1
     }
 
     fn put(&self, color: &str) {
@@ -202,17 +223,12 @@ fn a_rejection_outlives_its_instance_until_the_keys_are_written() {
 fn an_instance_that_starts_without_a_cache_avoids_a_rejected_change() {
     let fleet = Fleet::of_programs();
     let queue = fleet.stop_at_bad_color();
-    let start = |name: &str| {
-        let options = format!("--restart --watcher={name} --rolling-lock=/locks/web");
-        let line = format!("run /app/ {options} -- ./program {name}");
-        running::start(&fleet.server, &line.split(' ').collect::<Vec<_>>())
-    };
-    let first = start("d");
+    let first = fleet.start_another("d");
     first.wait_for_line("has rejected the current keys; starting ./program with the last good");
     assert!(fleet.tried("green", 2).contains(&"d".to_owned()));
 
     succeed(&fleet.server, &format!("compaction {}", revision(&fleet.server)));
-    let second = start("e");
+    let second = fleet.start_another("e");
     second.wait_for_line("have been compacted; waiting until the keys are written");
     fleet.put("blue");
     eventually(|| {
@@ -220,6 +236,30 @@ fn an_instance_that_starts_without_a_cache_avoids_a_rejected_change() {
         if journal.contains(&("e".into(), "blue".into())) { Ok(()) } else { Err(journal) }
     });
     assert_eq!(fleet.tried("bad", 1), queue[..1]);
+}
+
+#[test]
+fn an_instance_does_not_start_with_values_that_one_has_confirmed_and_another_has_rejected() {
+    let mut fleet = Fleet::of_programs();
+    fleet.put("once");
+    fleet.wait_for_list("Named: 1 applied, 1 pending, 1 rejected");
+    let confirmed = fleet.tried("once", 2).remove(0);
+    for name in NAMES.into_iter().filter(|name| *name != confirmed) {
+        fleet.instance(name).terminate();
+    }
+    assert_eq!(fleet.first_color_after_bad(), "green");
+}
+
+#[test]
+fn an_instance_does_not_start_with_the_confirmed_values_of_a_failed_trial() {
+    let mut fleet = Fleet::of_programs();
+    let line = "put /app/color blue --applied-by=all --revert-on-failure --bake=10m";
+    let mut job = start_logged(&fleet.server, "job", line);
+    fleet.tried("blue", 3);
+    fleet.wait_for_list("Named: 3 applied");
+    job.terminate();
+    fleet.instance("c").terminate();
+    assert_eq!(fleet.first_color_after_bad(), "green");
 }
 
 #[test]

@@ -63,9 +63,9 @@ impl<'a> Attempts<'a> {
         stored.collect()
     }
 
-    /// Reads the attempts, without waiting out an outage.
-    pub async fn read_once(&self) -> Result<Vec<StoredAttempt>, CommandError> {
-        Ok(Attempts::parse(self.context.call(self.range()).await?))
+    /// Reads the attempts at `revision`, without waiting out an outage.
+    pub async fn read_once(&self, revision: i64) -> Result<Vec<StoredAttempt>, CommandError> {
+        Ok(Attempts::parse(self.context.call(RangeRequest { revision, ..self.range() }).await?))
     }
 
     /// Stores and removes attempts as the engine orders. `queue_key` is the instance's key in the queue.

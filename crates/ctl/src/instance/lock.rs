@@ -80,7 +80,7 @@ impl<'a> RollingLock<'a> {
     /// command from starting.
     pub async fn check_access(&self) -> Result<Vec<StoredAttempt>, CommandError> {
         if self.context.client().await?.staleness.is_stale() {
-            return Ok(self.attempts.read_once().await.unwrap_or_default());
+            return Ok(self.read_attempts(0).await.unwrap_or_default());
         }
         match self.session.queue().await?.check_access().await {
             Err(error) if error.kind() == Some(FailureKind::Denial) => {
@@ -89,13 +89,13 @@ impl<'a> RollingLock<'a> {
                     "--rolling-lock needs the permission to read and write the prefix {prefix}"
                 )))
             }
-            _ => Ok(self.attempts.read_once().await.unwrap_or_default()),
+            _ => Ok(self.read_attempts(0).await.unwrap_or_default()),
         }
     }
 
-    /// Reads the attempts under the lock.
-    pub async fn read_attempts(&self) -> Result<Vec<StoredAttempt>, CommandError> {
-        self.attempts.read_once().await
+    /// Reads the attempts under the lock at `revision`, or the current ones if that is 0.
+    pub async fn read_attempts(&self, revision: i64) -> Result<Vec<StoredAttempt>, CommandError> {
+        self.attempts.read_once(revision).await
     }
 
     /// Carries out the engine's effects on the lock.

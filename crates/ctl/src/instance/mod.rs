@@ -5,6 +5,7 @@
 //! command supplies only a [`Recipe`] and a [`Target`].
 
 mod attempts;
+mod baseline;
 mod confirmer;
 pub mod engine;
 mod link;
@@ -15,18 +16,13 @@ mod watches;
 use std::{future::pending, time::Duration};
 
 use callboard_client::{
-    context::Context,
-    error::CommandError,
-    output::shown,
-    rpc::{api::etcdserverpb::RangeRequest, server_error::ServerErrorKind},
-    system::supervisor,
+    context::Context, error::CommandError, rpc::api::etcdserverpb::RangeRequest,
 };
-use rustix::process::Signal;
 use tokio::time::sleep;
 
 use self::{
     confirmer::Confirmer,
-    engine::{Engine, Input, KeyState, Policy, Startup, StoredAttempt, Unusable, find_baseline},
+    engine::{Engine, Input, KeyState, Policy, Startup, Unusable},
     lock::RollingLock,
     watches::Watches,
 };
@@ -153,60 +149,6 @@ impl<'a, R: Recipe> Instance<'a, R> {
         };
         tokio::join!(Box::pin(confirmer.flush(link)), Box::pin(release));
         error.map_or(result, Err)
-    }
-
-    /// Returns what the keys produced before the change of the `attempts`, if that can be read. If the
-    /// change is rejected and that history is gone, waits for other keys or attempts, and updates both.
-    async fn read_baseline(
-        &mut self,
-        lock: &RollingLock<'_>,
-        attempts: &mut Vec<StoredAttempt>,
-    ) -> Result<Option<R::Content>, CommandError> {
-        let Reader { context, recipe, .. } = self.reader;
-        while let Some(baseline) = find_baseline(&self.keys, attempts) {
-            let source = &self.reader.source;
-            let read =
-                source.read_at(baseline.revision, async |it| recipe.prepare(it).await?.content);
-            let rejection = match (read.await, &baseline.rejection) {
-                (Err(error), Some(rejection))
-                    if error.server_error == Some(ServerErrorKind::Compacted) =>
-                {
-                    rejection
-                }
-                (read, _) => return Ok(read.ok()),
-            };
-            context.note(format_args!(
-                "{} has rejected the current keys, and their earlier values at revision {} have been \
-                 compacted; waiting until the keys are written, or {} is deleted",
-                shown(rejection.attempt.watcher.as_bytes()),
-                baseline.revision,
-                shown(&rejection.key),
-            ));
-            let wait = Box::pin(async {
-                let is_held = |keys: &KeyState<R::Content>, attempts: &[StoredAttempt]| {
-                    find_baseline(keys, attempts).is_some_and(|it| {
-                        it.revision == baseline.revision && it.rejection.is_some()
-                    })
-                };
-                while is_held(&self.keys, attempts) {
-                    sleep(RETRY_DELAY).await;
-                    // In this order, the keys have the write that has ended an attempt.
-                    if let Ok(found) = lock.read_attempts().await
-                        && let Ok((keys, error)) = self.reader.read().await
-                    {
-                        *attempts = found;
-                        (self.keys, self.error) = (keys, error);
-                    }
-                }
-                Ok(())
-            });
-            if let Some(signal) =
-                supervisor::until_signal(&[Signal::INT, Signal::TERM], wait).await?
-            {
-                signal.terminate_process();
-            }
-        }
-        Ok(None)
     }
 }
 

@@ -6,12 +6,12 @@ use callboard_client::{
     context::Context,
     error::CommandError,
     rpc::api::{
-        callboardpb::{ListTrialsRequest, TrialState, UndoneTrial},
+        callboardpb::{TrialState, UndoneTrial},
         etcdserverpb::RangeRequest,
     },
 };
 
-use super::{comparison::ChangedKey, extension::call_extension, history::HistoryTarget};
+use super::{comparison::ChangedKey, history::HistoryTarget, on_trial::list_trials};
 
 /// The undone trials that the cluster remembers.
 #[derive(Debug, Default)]
@@ -24,9 +24,8 @@ impl UndoneTrials {
         target: &HistoryTarget,
         ended_after: i64,
     ) -> Result<UndoneTrials, CommandError> {
-        let RangeRequest { key, range_end, .. } = target.range();
-        let request = ListTrialsRequest { key, range_end, ended_after, ..<_>::default() };
-        Ok(UndoneTrials(call_extension(context, request).await?.unwrap_or_default().undone))
+        let listing = list_trials(context, &target.range(), ended_after).await?;
+        Ok(UndoneTrials(listing.unwrap_or_default().undone))
     }
 
     /// Returns the revisions in which the cluster has restored the previous values.
@@ -49,4 +48,44 @@ impl UndoneTrials {
             differences.iter().any(is_of_trial).then_some((first, trial.end_revision))
         })
     }
+}
+
+/// If `ranges` had the values of a trial at `revision`, and that has been undone since, returns the revision
+/// before those values.
+pub async fn before_undone_trial(
+    context: &Context,
+    ranges: &[RangeRequest],
+    revision: i64,
+) -> Result<Option<i64>, CommandError> {
+    let Some(range) = ranges.first() else { return Ok(None) };
+    // The listing includes the trials of other keys.
+    for trial in list_trials(context, range, revision).await?.unwrap_or_default().undone {
+        let Some(first) = trial.revisions.iter().min().filter(|it| **it <= revision) else {
+            continue;
+        };
+        // A key that the trial has deleted shows only in the revision that has restored it.
+        let end = trial.end_revision;
+        if has_key_from(context, ranges, revision, &trial.revisions).await?
+            || has_key_from(context, ranges, end, &[end]).await?
+        {
+            return Ok(Some(first - 1));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether `ranges` had a key at `revision` that one of the revisions `writes` had written.
+async fn has_key_from(
+    context: &Context,
+    ranges: &[RangeRequest],
+    revision: i64,
+    writes: &[i64],
+) -> Result<bool, CommandError> {
+    for RangeRequest { key, range_end, .. } in ranges.iter().cloned() {
+        let request = RangeRequest { key, range_end, revision, keys_only: true, ..<_>::default() };
+        if context.call(request).await?.kvs.iter().any(|key| writes.contains(&key.mod_revision)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

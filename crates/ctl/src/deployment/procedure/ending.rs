@@ -117,7 +117,7 @@ impl Procedure {
     /// Says what has become of a change that was not accepted.
     fn describe_end(&self, response: &TrialResponse) -> String {
         let ended = response.end_revision;
-        let scope = if response.released_count > 0 { " of all other keys" } else { "" };
+        let scope = if response.released_count > 0 { " of its other keys, if any" } else { "" };
         let fact = format!("revision {ended} has the previous values{scope}");
         match response.state() {
             TrialState::Reverted if self.has_bad_baseline() => format!(

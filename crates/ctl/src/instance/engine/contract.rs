@@ -80,6 +80,8 @@ pub struct Attempt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Baseline {
     pub revision: i64,
+    /// The [`Attempt::ranges`] of the keys.
+    pub ranges: String,
     /// The rejection because of which the instance must not start with the current values.
     pub rejection: Option<StoredAttempt>,
 }

@@ -262,7 +262,11 @@ impl<C: Clone + PartialEq> Engine<C> {
         let is_free = self.ordered.is_none() && self.exit.is_none();
         let is_starting = self.is_on_first_try();
         let skips_lock = is_free && stage == Stage::Due && self.is_failed_and_reverted();
-        let is_good = self.good.as_ref().is_some_and(|it| self.latest.content.as_ref() == Ok(it));
+        let is_latest = |it: &C| self.latest.content.as_ref() == Ok(it);
+        // After a revert, the last confirmed values are the ones that have failed elsewhere.
+        let has_returned = self.earlier_good.as_ref().is_some_and(is_latest);
+        let is_good = self.good.as_ref().is_some_and(is_latest)
+            || (has_returned && !matches!(stage, Stage::Rejected(_)));
         let Some(rollout) = &mut self.rollout else { return is_free && stage == Stage::Due };
         rollout.baseline = self.baseline.filter(|_| !is_good).map(Period::last_revision);
         // Until its first try has ended, the target has no good values to return to.

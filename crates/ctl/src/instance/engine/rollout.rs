@@ -78,17 +78,20 @@ fn relation<C>(stored: &StoredAttempt, keys: &KeyState<C>) -> Relation {
     }
 }
 
-/// Returns the baseline of the attempts at `keys`, preferably that of a rejection.
+/// Returns the baseline of the attempts at `keys`, preferably that of a rejection. One for other ranges
+/// can predate changes that the instance has confirmed.
 pub fn find_baseline<C>(keys: &KeyState<C>, attempts: &[StoredAttempt]) -> Option<Baseline> {
-    let digest = ranges_digest(keys);
-    let current = attempts.iter().filter(|stored| relation(stored, keys) == Relation::Current);
-    let (stored, revision) = current
+    let ranges = ranges_digest(keys);
+    let is_current = |stored: &&StoredAttempt| {
+        stored.attempt.ranges == ranges && relation(stored, keys) == Relation::Current
+    };
+    let (stored, revision) = attempts
+        .iter()
+        .filter(is_current)
         .filter_map(|stored| Some((stored, stored.attempt.baseline?)))
-        .max_by_key(|(it, at)| (it.attempt.is_rejected, it.attempt.ranges == digest, *at))?;
-    // The rejection of other ranges may be about keys that this instance does not have.
-    let is_affected = stored.attempt.ranges == digest || keys.version.is_written_after(revision);
-    let rejection = (stored.attempt.is_rejected && is_affected).then(|| stored.clone());
-    Some(Baseline { revision, rejection })
+        .max_by_key(|(it, at)| (it.attempt.is_rejected, *at))?;
+    let rejection = stored.attempt.is_rejected.then(|| stored.clone());
+    Some(Baseline { revision, ranges, rejection })
 }
 
 impl Rollout {

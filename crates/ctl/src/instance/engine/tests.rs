@@ -280,8 +280,7 @@ fn only_a_rejection_of_its_own_keys_makes_a_starting_instance_depend_on_the_base
         (keys(5, "new"), changed(|it| it.is_rejected = false), Some(false)),
         (keys(5, "new"), changed(|it| it.baseline = None), None),
         (keys(9, "newer"), Fixture::rejection(), None),
-        (keys(5, "new"), elsewhere(), Some(true)),
-        (keys(2, "good"), elsewhere(), Some(false)),
+        (keys(5, "new"), elsewhere(), None),
     ] {
         let found =
             find_baseline(&keys, &[attempt]).map(|it| (it.revision, it.rejection.is_some()));
