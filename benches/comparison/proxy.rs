@@ -44,6 +44,8 @@ impl Proxy {
             let peer = list.split(r#""peerURLs":[""#).nth(1).and_then(|it| it.split('"').next());
             command.args([
                 "--proxy=on",
+                // It opens a connection for each poll, and gives up on the member after a second.
+                "--proxy-dial-timeout=60000",
                 &format!("--initial-cluster=a={}", peer.expect("a peer URL")),
             ]);
         } else {
