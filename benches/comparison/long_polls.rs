@@ -40,7 +40,7 @@ impl Api {
     async fn poll(self, connection: &mut Connection, revision: u64) {
         self.send(connection, revision).await;
         if let Api::V2 = self {
-            connection.head().await.expect("the response head, which v2 sends at once");
+            connection.head().await.expect("the response head, which v2 sends first");
         }
     }
 

@@ -181,7 +181,7 @@ impl Check {
             Check::LinearizableRead if availability.is(Unavailable::Corrupt) => {
                 Some(CORRUPT.to_owned())
             }
-            // A member that is cut off says so at once, which tells it from one that is frozen.
+            // A member that is cut off says so immediately, unlike one that is frozen.
             Check::LinearizableRead => tokio::select! {
                 biased;
                 result = api.read_index() => result.err().map(|error| error.to_string()),

@@ -1,7 +1,7 @@
 //! One HTTP/1.1 connection to an endpoint.
 //!
 //! It is driven by the task that uses it, and parses responses with actix-http, whose headers the
-//! server passes on as they are. A client on hyper would need a task of its own, and a conversion of
+//! server passes on as they are. A client on hyper would need a separate task, and a conversion of
 //! each header. While it waits, a connection holds no buffer.
 
 use std::{

@@ -1,6 +1,6 @@
 //! Keeps a worker's idle connections to the endpoints for reuse.
 //!
-//! A change ends all polls at once, and their clients return a moment later. The pool therefore has no
+//! A change ends all polls together, and their clients return a moment later. The pool therefore has no
 //! fixed size: it shrinks with time, and when another endpoint needs a connection.
 
 use std::{

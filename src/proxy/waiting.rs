@@ -1,6 +1,6 @@
 //! Recognizes the requests that a member may hold for any length of time.
 //!
-//! It uses the members' own parsers. A request that those reject gets its error at once.
+//! It uses the members' own parsers. A request that those reject gets its error immediately.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub enum Waiting {
         /// Whether it confirms changes under a name.
         is_named: bool,
     },
-    /// A v2 poll, whose response begins at once.
+    /// A v2 poll, whose response begins immediately.
     V2 {
         /// Zero if the poll begins at the index in the head of the response.
         wait_index: u64,

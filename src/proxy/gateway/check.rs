@@ -118,7 +118,7 @@ impl GatewayCheck {
             }
             result => result?,
         };
-        // With TLS 1.3, the demand for a certificate takes the place of the response.
+        // With TLS 1.3, the alert for a missing certificate replaces the response.
         match self.ask(self.wrap(io)).await {
             Ok((head, body)) => Ok(Finding::of_response(&head, &body)),
             Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(error),

@@ -4,9 +4,9 @@
 //! checks their credentials, and makes its linearizable read, as late as it would for each of them. A
 //! poll that joined a request in progress could get a response that predates it.
 //!
-//! A poll is therefore sent at once, unless an identical request is unanswered. Otherwise it waits for
+//! A poll is therefore sent immediately, unless an identical request is unanswered. Otherwise it waits for
 //! that answer, or for [`GATHER_TIME`], and leaves together with the polls that have arrived meanwhile.
-//! Clients that are behind get their answers at once, and so never wait for long.
+//! Clients that are behind get their answers immediately, and so never wait for long.
 //!
 //! A v2 response begins before its event. Once it has begun, it also takes over the clients of an
 //! earlier request that waits at the same position, so that the member holds at most two.
@@ -49,7 +49,7 @@ use crate::metrics::GaugeGuard;
 
 /// How long a poll waits for identical ones.
 const GATHER_TIME: Duration = Duration::from_millis(50);
-/// The number of identical v2 polls that may wait in requests of their own. A single client has two
+/// The number of identical v2 polls that may wait in separate requests. A single client has two
 /// for a moment when it gives up on one, and its member can follow it only while it does not share.
 const SEPARATE_V2_POLLS_MAX: usize = 2;
 

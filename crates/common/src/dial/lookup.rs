@@ -2,7 +2,7 @@
 //!
 //! The resolver waits five seconds for each dead name server, which is longer than most callers wait
 //! for a connection. A lookup therefore continues when its caller gives up, and later callers use its
-//! result. It runs on a thread of its own, because a runtime does not exit while its blocking pool
+//! result. It runs on a dedicated thread, because a runtime does not exit while its blocking pool
 //! is busy.
 
 use std::{
@@ -51,7 +51,7 @@ type Answer = Result<Addresses, LookupError>;
 /// The addresses of a host. Their port is 0.
 #[derive(Debug)]
 pub struct Resolution {
-    /// Never empty.
+    /// At least one address, in the resolver's order.
     pub addresses: Addresses,
     /// The slow lookup in whose place `addresses` has the result of an earlier one.
     pending: Option<Arc<Lookup>>,

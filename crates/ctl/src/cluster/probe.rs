@@ -214,7 +214,7 @@ pub async fn read_metrics(
 }
 
 /// Fails if one of the user's endpoints is a `callboard proxy`. It would pass for a member, because it
-/// has metrics of its own.
+/// also serves metrics.
 fn reject_proxies(endpoints: &[String], reports: &[EndpointReport]) -> Result<(), CommandError> {
     let is_proxy = |report: &&EndpointReport| {
         endpoints.contains(&report.endpoint)

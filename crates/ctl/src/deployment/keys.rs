@@ -19,7 +19,7 @@ use crate::keys::{
     transactions::{OPERATIONS_MAX, read_keys},
 };
 
-/// The number of changes that are read at once from the history.
+/// The number of changes in one page of the history.
 const PAGE_CHANGES: i64 = 100;
 
 /// The keys of a deployment. There is at least one.

@@ -10,7 +10,7 @@ use super::*;
 const SHARED_CLIENTS: &str = "callboard_proxy_shared_watch_clients_total";
 const SHARED_REQUESTS: &str = "callboard_proxy_shared_watches";
 
-/// Opens a connection for each request, and then sends them all at once.
+/// Opens a connection for each request, and then sends them concurrently.
 fn send_together(addr: SocketAddr, requests: impl Iterator<Item = Request>) -> Vec<TcpStream> {
     let requests: Vec<_> =
         requests.map(|it| it.header("Connection", "close").to_bytes("localhost")).collect();
