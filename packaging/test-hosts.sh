@@ -35,7 +35,7 @@ own_cgroups() {
 
 # Boots hosts with new disks, and installs a package unless it is `none`: new_hosts PACKAGE N...
 new_hosts() {
-    local package=$1 n disk group
+    local package=$1 n disk
     shift
     for n; do
         disk=$(mktemp -d "$work/host$n-XXX")
@@ -55,22 +55,29 @@ new_hosts() {
             ip -n "host$n" link set eth0 up
             ip -n "host$n" link set lo up
         fi
-        (
-            # Each systemd needs a separate cgroup.
-            for group in $(own_cgroups); do
-                mkdir -p "$group/${work##*/}/${disk##*/}"
-                echo $BASHPID > "$group/${work##*/}/${disk##*/}/cgroup.procs"
-            done
-            exec systemd-nspawn --quiet --boot --register=no --keep-unit --console=pipe \
-                --directory "$disk/root" --machine "host$n" --network-namespace-path "/run/netns/host$n" \
-                --bind "$work/backup:/mnt/backup" --bind-ro "$work/packages:/packages"
-        ) &> "$work/host$n.log" < /dev/null &
-        host_pids[n]=$!
+        host_disks[n]=$disk
+        boot_host "$n"
     done
     for n; do
         eventually "on $n true"
         [ "$package" = none ] || on "$n" "dpkg --install /packages/$package/*.deb" > /dev/null
     done
+}
+
+# Boots a host from its disk: boot_host N
+boot_host() {
+    local n=$1 disk=${host_disks[$1]} group
+    (
+        # Each systemd needs a separate cgroup.
+        for group in $(own_cgroups); do
+            mkdir -p "$group/${work##*/}/${disk##*/}"
+            echo $BASHPID > "$group/${work##*/}/${disk##*/}/cgroup.procs"
+        done
+        exec systemd-nspawn --quiet --boot --register=no --keep-unit --console=pipe \
+            --directory "$disk/root" --machine "host$n" --network-namespace-path "/run/netns/host$n" \
+            --bind "$work/backup:/mnt/backup" --bind-ro "$work/packages:/packages"
+    ) &> "$work/host$n.log" < /dev/null &
+    host_pids[n]=$!
 }
 
 # Cuts the power of hosts: lose_hosts N...

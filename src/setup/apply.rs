@@ -1,4 +1,5 @@
-//! `callboard setup apply`: brings the hosts up to date with the cluster's directory.
+//! `callboard setup apply` and `setup restart`: bring the hosts up to date with the cluster's
+//! directory, and restart them.
 
 use std::path::Path;
 
@@ -32,6 +33,8 @@ pub fn apply_directory(
     };
     if policy.is_dry_run {
         console.print("Nothing was changed.");
+    } else if policy.restart.is_some() {
+        console.print(format!("{members} have been restarted, and are ready."));
     } else if policy.is_certificates_only {
         console.print(format!("{members} have current certificates, and are ready."));
     } else if rollout.hosts.is_some() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use callboard_client::{
     error::CommandError,
+    output::shown,
     rpc::{
         RpcError,
         api::{
@@ -48,11 +49,8 @@ pub fn create_client(
 
     let verb = if prepared.is_repeated { "Updated" } else { "Created" };
     console.print(format!("{verb} the user and the role {name}:"));
-    for (prefix, access) in &grants {
-        let access = if *access == Type::Read { "read" } else { "read and write" };
-        let note = if prefix.ends_with('/') { "" } else { &format!(", such as {prefix}2") };
-        console.print(format!("  may {access} the keys that start with {prefix}{note}"));
-    }
+    let held = prepared.root.call(AuthRoleGetRequest { role: name.clone() })?.perm;
+    console.print_all(held.iter().map(|permission| format!("  may {}", described(permission))));
     prepared.print_credentials(console)?;
     let file = |name: &str| quoted(&prepared.dir.files.path.join(&user_dir).join(name));
     console.print_all([
@@ -126,6 +124,27 @@ fn create_role(
     Ok(())
 }
 
+/// Describes what a permission allows.
+fn described(permission: &Permission) -> String {
+    let access = match permission.perm_type() {
+        Type::Read => "read",
+        Type::Write => "write",
+        Type::Readwrite => "read and write",
+    };
+    let Permission { key, range_end, .. } = permission;
+    let start = shown(key);
+    match &range_end[..] {
+        b"" => format!("{access} the key {start}"),
+        b"\0" if key[..] == *b"\0" => format!("{access} all keys"),
+        b"\0" => format!("{access} the keys from {start} on"),
+        end if *end != prefix_range_end(key)[..] => {
+            format!("{access} the keys from {start} up to, but excluding, {}", shown(end))
+        }
+        _ if key.ends_with(b"/") => format!("{access} the keys that start with {start}"),
+        _ => format!("{access} the keys that start with {start}, such as {start}2"),
+    }
+}
+
 /// Returns the URL that polls the keys with `prefix`.
 fn poll_url(endpoint: &str, prefix: &str) -> String {
     let scheme = if endpoint.contains("://") { "" } else { "https://" };
@@ -141,6 +160,25 @@ fn poll_url(endpoint: &str, prefix: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_permission_is_described() {
+        for (key, end, expected) in [
+            ("/a/", "/a0", "the keys that start with /a/"),
+            ("/a", "/b", "the keys that start with /a, such as /a2"),
+            ("/a", "", "the key /a"),
+            ("/a", "/c", "the keys from /a up to, but excluding, /c"),
+            ("/a", "\0", "the keys from /a on"),
+            ("\0", "\0", "all keys"),
+        ] {
+            let permission = Permission {
+                perm_type: Type::Write.into(),
+                key: key.into(),
+                range_end: end.into(),
+            };
+            assert_eq!(described(&permission), format!("write {expected}"));
+        }
+    }
 
     #[test]
     fn any_prefix_can_be_polled() {

@@ -47,6 +47,6 @@ pub use self::{
     replace_ca::replace_authority,
     restore::restore_cluster,
     revoke::revoke_credentials,
-    rollout::{Policy, RestoreRequest, RestoreSource, RolloutOptions, SnapshotFile},
+    rollout::{Policy, Restart, RestoreRequest, RestoreSource, RolloutOptions, SnapshotFile},
     take_over::take_over_cluster,
 };

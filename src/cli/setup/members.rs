@@ -1,11 +1,11 @@
 //! The subcommands of `setup` that describe a cluster's members and update their hosts.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
-use callboard_client::error::CommandError;
+use callboard_client::{error::CommandError, settings::parse_duration};
 
 use super::shared_flags::{DirectoryArgs, RolloutArgs, SshArgs, ValidityArgs};
-use crate::setup::{self, Console, NewCluster};
+use crate::setup::{self, Console, NewCluster, Policy, Restart, RolloutOptions};
 
 /// Write the CAs, certificates and configuration files of a new cluster
 ///
@@ -74,6 +74,59 @@ impl ApplyArgs {
         options.policy.is_certificates_only = self.certificates_only;
         options.policy.only = self.only;
         setup::apply_directory(&directory, options, self.package.as_deref(), console)
+    }
+}
+
+/// Restart the members or reboot their hosts, one at a time, through ssh
+///
+/// The command has the checks of `setup apply`. It restarts a member only if the others keep their
+/// quorum, and stops at the first that does not become ready. It installs certificates that are due,
+/// but fails if options have yet to be applied.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  callboard setup restart
+  callboard setup restart --reboot
+  callboard setup restart --only n2")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(super) struct RestartArgs {
+    /// Reboot each host, instead of restarting only its member
+    #[arg(long)]
+    reboot: bool,
+    /// Run the checks, but restart nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Restart only these members. May be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Restart a member even if the others have no quorum without it
+    #[arg(long)]
+    allow_downtime: bool,
+    /// Prompt once for the password that sudo needs on the hosts
+    #[arg(long)]
+    ask_sudo_password: bool,
+    /// How long a host may take to return, and its member to become ready [default: 2m, or 15m with
+    /// --reboot]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(default_value = "2m", default_value_if("reboot", "true", "15m"))]
+    #[arg(hide_default_value = true)]
+    wait: Duration,
+    #[command(flatten)]
+    directory: DirectoryArgs,
+}
+
+impl RestartArgs {
+    pub(super) fn run(self, console: &mut Console<'_>) -> Result<(), CommandError> {
+        let policy = Policy {
+            restart: Some(if self.reboot { Restart::Host } else { Restart::Service }),
+            is_dry_run: self.dry_run,
+            only: self.only,
+            allow_downtime: self.allow_downtime,
+            wait: self.wait,
+            ..Policy::default()
+        };
+        let options =
+            RolloutOptions { policy, uses_ssh: true, asks_sudo_password: self.ask_sudo_password };
+        setup::apply_directory(&self.directory.into_selector(), options, None, console)
     }
 }
 

@@ -26,6 +26,7 @@ pub(super) struct SetupArgs {
 enum SetupCommand {
     Cluster(members::ClusterArgs),
     Apply(members::ApplyArgs),
+    Restart(members::RestartArgs),
     Client(credentials::ClientArgs),
     Admin(credentials::AdminArgs),
     Member(members::MemberArgs),
@@ -53,6 +54,7 @@ pub(super) fn run(
     let result = match args.command {
         SetupCommand::Cluster(args) => args.run(console),
         SetupCommand::Apply(args) => args.run(console),
+        SetupCommand::Restart(args) => args.run(console),
         SetupCommand::Client(args) => args.run(console),
         SetupCommand::Admin(args) => args.run(console),
         SetupCommand::Member(args) => args.run(console),

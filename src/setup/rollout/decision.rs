@@ -5,13 +5,23 @@ use std::time::Duration;
 use callboard_client::error::CommandError;
 use callboard_common::replica::is_replica;
 
-use crate::setup::{
-    console::listed,
-    member_files::is_generated,
-    names::MemberAddress,
-    options::is_for_bootstrap,
-    protocol::{Action, DataIds, Plan, ServiceState, StoredData},
+use crate::{
+    setup::{
+        console::listed,
+        member_files::is_generated,
+        names::MemberAddress,
+        options::is_for_bootstrap,
+        protocol::{Action, DataIds, Plan, ServiceState, StoredData},
+    },
+    types::Version,
 };
+
+/// What `setup restart` restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restart {
+    Service,
+    Host,
+}
 
 /// What a command may do on the hosts, and what it needs from them.
 #[derive(Default)]
@@ -21,6 +31,8 @@ pub struct Policy {
     pub is_certificates_only: bool,
     /// Whether a host gets more than its TLS files only if it cannot use them otherwise.
     pub prefers_certificates_only: bool,
+    /// What is restarted even if no change needs that.
+    pub restart: Option<Restart>,
     pub overwrite: bool,
     pub allow_downtime: bool,
     pub wait: Duration,
@@ -120,6 +132,25 @@ fn check_data(
     }
 }
 
+/// Fails if a package's `release` is older than the cluster version, whose data it cannot read.
+pub(super) fn check_cluster_version(
+    release: &str,
+    cluster_version: Option<Version>,
+) -> Result<(), CommandError> {
+    match Version::parse(release).zip(cluster_version) {
+        Some((found, needed @ Version(major, minor, _))) if found < needed => {
+            Err(CommandError::failure(format!(
+                "the package has Callboard {release}, which cannot read data of the cluster \
+                 version {major}.{minor}"
+            ))
+            .with_hint(format!(
+                "use {needed} or later; only a backup from an earlier cluster version leads back"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns whether the new certificates work with the configuration that the host has now.
 pub(super) fn certificates_fit(plan: &Plan) -> bool {
     let addresses = ["advertise-client-urls", "initial-advertise-peer-urls"];
@@ -190,6 +221,20 @@ mod tests {
                 choose_action(&member, standing, &Plan { has_force_new_cluster: true, ..plan })
                     .is_err()
             );
+        }
+    }
+
+    #[test]
+    fn a_package_must_know_the_cluster_version() {
+        for (release, cluster_version, is_accepted) in [
+            ("0.10.0", Some(Version(0, 11, 0)), false),
+            ("0.10.9", Some(Version(0, 11, 0)), false),
+            ("0.10.0", Some(Version(0, 10, 0)), true),
+            ("1.0.0", Some(Version(0, 11, 0)), true),
+            ("0.10.0", None, true),
+        ] {
+            let result = check_cluster_version(release, cluster_version);
+            assert_eq!(result.is_ok(), is_accepted, "{release} {cluster_version:?}");
         }
     }
 

@@ -15,7 +15,10 @@ use callboard_client::{error::CommandError, input::password, settings::Program};
 use callboard_common::quoting::shell_quoted;
 use serde::de::DeserializeOwned;
 
-use super::ssh::{Output, Shell};
+use super::{
+    decision::check_cluster_version,
+    ssh::{Output, Shell},
+};
 use crate::{
     setup::{
         console::explained,
@@ -145,8 +148,14 @@ impl Hosts {
             .ok_or_else(|| unreachable(format!("{AGENT} has not responded: {text}")))
     }
 
-    /// Fails unless an unpacked binary runs, and is of a supported release.
-    pub(super) fn check_binary(&mut self, host: &str, binary: &str) -> Result<(), HostError> {
+    /// Fails unless an unpacked binary runs, and is of a supported release that can follow the
+    /// `cluster_version`.
+    pub(super) fn check_binary(
+        &mut self,
+        host: &str,
+        binary: &str,
+        cluster_version: Option<Version>,
+    ) -> Result<(), HostError> {
         let script =
             format!("({}) || echo \"exit status $?\"", unpacked_command(binary, "version"));
         let text = self.run_as_root(host, &script, Duration::ZERO)?;
@@ -154,7 +163,10 @@ impl Hosts {
             Some(release) if is_unsupported(release) => {
                 format!("the package has Callboard {release}")
             }
-            Some(_) => return Ok(()),
+            Some(release) => {
+                return check_cluster_version(release, cluster_version)
+                    .map_err(HostError::Rejected);
+            }
             None => format!("the package's binary does not run on this host: {text}"),
         };
         Err(HostError::Rejected(CommandError::failure(message).with_hint(format!(
@@ -188,6 +200,11 @@ impl Hosts {
     ) -> Result<(), HostError> {
         self.session(host)?.unpacked = binary.map(str::to_owned);
         Ok(())
+    }
+
+    /// Closes a host's connection, or forgets that the login has failed. The next step logs in again.
+    pub(super) fn disconnect(&mut self, host: &str) {
+        self.sessions.remove(host);
     }
 
     /// Records that a host has a new binary.

@@ -10,8 +10,8 @@ use callboard_client::{error::CommandError, rpc::api::etcdserverpb::Member};
 use callboard_common::cluster::Metrics;
 
 use super::{
-    decision::Standing,
-    limits, probe,
+    decision::{Restart, Standing},
+    limits, probe, reboot,
     visit::{Host, Visit},
 };
 use crate::{
@@ -111,6 +111,9 @@ impl Visit<'_> {
             entry.and_then(|it| metrics.iter().find(|(url, _)| it.client_ur_ls.contains(url)));
         let (own, any) = (own.map(|it| &it.1), own.or(metrics.first()).map(|it| &it.1));
         self.plan(&mut host, console)?;
+        if self.restart == Some(Restart::Host) {
+            reboot::check_host(self.hosts, &host.destination)?;
+        }
         if let Some(entry) = entry.filter(|_| !host.plan.service.is_running()) {
             check_former_host(entry, &dir.client_urls(member))?;
         }

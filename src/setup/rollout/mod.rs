@@ -15,6 +15,7 @@ mod planning;
 mod previous;
 mod probe;
 mod procedure;
+mod reboot;
 mod recovery;
 mod refresh;
 mod side_effects;
@@ -26,7 +27,7 @@ mod visit;
 use callboard_client::error::CommandError;
 
 pub use self::{
-    decision::Policy,
+    decision::{Policy, Restart},
     recovery::{RestoreRequest, RestoreSource, SnapshotFile},
 };
 pub(super) use self::{hosts::Hosts, package::Package};
@@ -84,6 +85,9 @@ impl Rollout {
 
         let is_founding = dir.state.phase == Phase::New;
         let mut visit = Visit::new(hosts, policy, self.package.as_ref());
+        if self.package.is_some() && !is_founding {
+            visit.cluster_version = probe::cluster_version(dir, console.environment);
+        }
         let mut inspections = visit.inspect_all(dir, observation.cluster(), console)?;
         if visit.merge_revocations(&mut inspections, dir) {
             refresh_users(policy, dir, console)?;
@@ -92,7 +96,9 @@ impl Rollout {
             inspections = visit.inspect_all(dir, observation.cluster(), console)?;
         }
         side_effects::announce(policy, &inspections, console)?;
+        side_effects::check_restart(policy, &inspections)?;
         visit.update_all(inspections, dir, observation.cluster(), console);
+        visit.restart = None;
         let is_settled = dir.state.phase == Phase::Established && observation.cluster().is_some();
         if !is_settled && !policy.is_dry_run && !visit.ready.is_empty() {
             // The cluster has just been founded or repaired, which changes the members' files.

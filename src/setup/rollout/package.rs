@@ -7,9 +7,12 @@ use callboard_client::error::CommandError;
 use callboard_common::quoting::shell_quoted;
 
 use super::hosts::{HostError, Hosts, STOP_TIMEOUT};
-use crate::setup::{
-    files::{failed, quoted},
-    host::INSTALLED_DIR,
+use crate::{
+    setup::{
+        files::{failed, quoted},
+        host::INSTALLED_DIR,
+    },
+    types::Version,
 };
 
 /// The commands of a package manager. `$file` is the package.
@@ -144,6 +147,7 @@ impl Package {
         &self,
         hosts: &mut Hosts,
         host: &str,
+        cluster_version: Option<Version>,
     ) -> Result<Option<Upload>, HostError> {
         let format = self.format;
         if !hosts.run(host, &format!("command -v {}", format.program))?.is_success {
@@ -177,7 +181,7 @@ impl Package {
         let version = version.to_owned();
         let upload = Upload { format, path, binary, version, installed };
         upload.run(hosts, host, upload.installer().rehearse, Duration::ZERO)?;
-        hosts.check_binary(host, &upload.binary)?;
+        hosts.check_binary(host, &upload.binary, cluster_version)?;
         Ok(Some(upload))
     }
 

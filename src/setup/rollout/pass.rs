@@ -164,7 +164,8 @@ impl Visit<'_> {
         let is_current = plan.changes.is_empty()
             && plan.restart_for.is_empty()
             && upload.is_none()
-            && objection.is_none();
+            && objection.is_none()
+            && self.restart.is_none();
         console.print(format!(
             "{}:{}",
             label(member),

@@ -45,7 +45,8 @@ impl Visit<'_> {
         let Some(package) = self.package else { return Ok(true) };
         let (name, destination) = (&host.member.name, &host.destination);
         let known = self.uploads.get(name).cloned();
-        host.upload = match known.map_or_else(|| package.upload(self.hosts, destination), Ok) {
+        let upload = || package.upload(self.hosts, destination, self.cluster_version);
+        host.upload = match known.map_or_else(upload, Ok) {
             Err(HostError::Rejected(error)) => {
                 host.objection = Some(explained(error));
                 return Ok(true);

@@ -7,13 +7,17 @@ use std::{
 
 use callboard_client::{
     error::CommandError,
-    rpc::api::etcdserverpb::{
-        AlarmMember, AlarmRequest, AlarmType, Compare, MemberListRequest, MoveLeaderRequest,
-        PutRequest, RequestOp, TxnRequest,
-        alarm_request::AlarmAction,
-        compare::{CompareResult, CompareTarget, TargetUnion},
-        request_op::Request,
+    rpc::api::{
+        callboardpb::GetClusterVersionRequest,
+        etcdserverpb::{
+            AlarmMember, AlarmRequest, AlarmType, Compare, MemberListRequest, MoveLeaderRequest,
+            PutRequest, RequestOp, TxnRequest,
+            alarm_request::AlarmAction,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+        },
     },
+    settings::Environment,
 };
 use callboard_common::{
     cluster::{Metrics, VersionRaise},
@@ -29,6 +33,7 @@ use crate::{
         running_cluster::RunningCluster,
     },
     storage::mvcc::auth::ROOT,
+    types::Version,
 };
 
 /// The problems that stop the backup. The others can appear while the members' options differ.
@@ -126,6 +131,19 @@ pub(super) fn read_metrics(dir: &ClusterDir, endpoints: &[String]) -> Vec<(Strin
         .zip(pages)
         .filter_map(|(url, page)| Some((url.clone(), Metrics::parse(&page.ok()?))))
         .collect()
+}
+
+/// Returns the highest cluster version that a member reports, as the first release that has it.
+pub(super) fn cluster_version(dir: &ClusterDir, environment: &Environment) -> Option<Version> {
+    let endpoints = dir.endpoints(environment);
+    // The metrics need no quorum, but the members may not serve them to this machine.
+    let metrics = read_metrics(dir, &endpoints);
+    let shown =
+        metrics.iter().filter_map(|(_, it)| it.info(metric_names::CLUSTER_VERSION_INFO, "version"));
+    let connection = Connection::new(dir, ROOT, &endpoints).ok().filter(|_| metrics.is_empty());
+    let response = connection.and_then(|it| it.call_once(GetClusterVersionRequest {}).ok());
+    let reported = shown.chain(response.as_ref().map(|it| it.version.as_str()));
+    reported.filter_map(|version| Version::parse(&format!("{version}.0"))).max()
 }
 
 /// Returns the raise to the version that all `endpoints` support, unless the cluster is at it.

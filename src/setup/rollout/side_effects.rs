@@ -1,11 +1,11 @@
-//! Announces what a command for certificates does to the hosts besides that, before it begins.
+//! Checks what a command does to the hosts besides its purpose, before it begins.
 
 use std::io::{self, IsTerminal as _};
 
 use callboard_client::{error::CommandError, input::ask_yes_or_no};
 
 use super::{
-    decision::{Policy, choose_action},
+    decision::{Policy, changes_options, choose_action},
     inspection::Inspections,
 };
 use crate::setup::{
@@ -44,6 +44,24 @@ pub(super) fn announce(
             .with_hint("to install only that, run `callboard setup apply --certificates-only`"));
     }
     Ok(())
+}
+
+/// Fails if a restart would also install options, which may be someone else's unfinished edit.
+pub(super) fn check_restart(
+    policy: &Policy,
+    inspections: &Inspections,
+) -> Result<(), CommandError> {
+    let hosts = inspections.iter().filter_map(|(_, host)| host.as_ref().ok());
+    let mut pending = hosts.filter(|host| changes_options(&host.plan)).peekable();
+    if policy.restart.is_none() || pending.peek().is_none() {
+        return Ok(());
+    }
+    let error = CommandError::failure("nothing was restarted, because `setup apply` is pending");
+    let error = pending.fold(error, |error, host| {
+        let effects = describe(Action::Reload, &host.plan).unwrap_or_default();
+        error.with_hint(format!("{}: it {effects}", host.member.name))
+    });
+    Err(error.with_hint("run `callboard setup apply` first, or undo the change"))
 }
 
 /// Describes the effects of an action other than new TLS files, if it has any.

@@ -50,6 +50,7 @@ impl Update<'_, '_, '_> {
             plan,
             policy: self.visit.policy,
             options: &files.options_checksum(),
+            restart: self.visit.restart,
             needs_package: upload.is_some(),
             previous_package: upload.as_ref().and_then(|upload| upload.installed.version()),
             objection: objection.as_deref(),
@@ -78,6 +79,7 @@ impl Update<'_, '_, '_> {
                     let result = match change {
                         Change::Package(action) => self.install_package(action),
                         Change::Files(action) => self.install_files(action),
+                        Change::Reboot => self.reboot(),
                     };
                     result.map(|()| Event::Done)
                 }

@@ -8,16 +8,19 @@ use std::{
 use callboard_client::error::CommandError;
 
 use super::{
-    decision::{Policy, Standing},
+    decision::{Policy, Restart, Standing},
     hosts::{HostError, Hosts},
     package::{Package, Upload},
     procedure::Halt,
 };
-use crate::setup::{
-    console::{Console, explained},
-    member_files::MemberFiles,
-    names::MemberAddress,
-    protocol::{DataIds, Plan, Request},
+use crate::{
+    setup::{
+        console::{Console, explained},
+        member_files::MemberFiles,
+        names::MemberAddress,
+        protocol::{DataIds, Plan, Request},
+    },
+    types::Version,
 };
 
 /// How long a member that has not been restarted may take to be ready, as during an election.
@@ -41,6 +44,10 @@ pub(super) struct Visit<'a> {
     pub hosts: &'a mut Hosts,
     pub policy: &'a Policy,
     pub package: Option<&'a Package>,
+    /// The cluster version that the package must support, if a member has reported one.
+    pub cluster_version: Option<Version>,
+    /// The policy's restart, until each host has had its turn.
+    pub restart: Option<Restart>,
     /// The result of each host's check of the package, by member. `None` once the host has the
     /// package.
     pub uploads: BTreeMap<String, Option<Upload>>,
@@ -71,6 +78,8 @@ impl<'a> Visit<'a> {
             hosts,
             policy,
             package,
+            cluster_version: None,
+            restart: policy.restart,
             uploads: BTreeMap::new(),
             unfinished: BTreeMap::new(),
             with_more_revocations: BTreeSet::new(),

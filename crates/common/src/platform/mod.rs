@@ -18,6 +18,9 @@ pub use portable::*;
 /// Whether the fallbacks are in use.
 pub const IS_PORTABLE: bool = cfg!(any(feature = "portable", not(target_os = "linux")));
 
+/// The file in which a Linux machine has its [`Boot::id`].
+pub const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+
 /// The IDs under which a process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {

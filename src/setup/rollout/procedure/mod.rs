@@ -1,5 +1,5 @@
 //! The procedure for one host, as a state machine without I/O: check, change, verify, and otherwise
-//! go back and stop. It is the same for a reload, a restart and a package.
+//! go back and stop. It is the same for a reload, a restart, a reboot and a package.
 //!
 //! Only a fault that is new counts as harm, so a cluster that is already unhealthy can be repaired.
 
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use callboard_client::error::CommandError;
 
 use super::{
-    decision::{Policy, Standing, certificates_fit, changes_options, choose_action},
+    decision::{Policy, Restart, Standing, certificates_fit, changes_options, choose_action},
     hosts::HostError,
 };
 use crate::setup::{
@@ -30,12 +30,16 @@ pub(super) enum Change {
     /// The package with all files. The action is [`Action::Start`], unless the member stays stopped.
     Package(Action),
     Files(Action),
+    /// All files, and then a reboot of the host.
+    Reboot,
 }
 
 impl Change {
     pub fn action(self) -> Action {
-        let (Change::Package(action) | Change::Files(action)) = self;
-        action
+        match self {
+            Change::Package(action) | Change::Files(action) => action,
+            Change::Reboot => Action::Start,
+        }
     }
 }
 
@@ -55,6 +59,8 @@ pub(super) struct Situation<'a> {
     pub policy: &'a Policy,
     /// The checksum of the member's new options, which tells a repetition from a correction.
     pub options: &'a str,
+    /// What is restarted even if no change needs that.
+    pub restart: Option<Restart>,
     pub needs_package: bool,
     /// The version that the package replaces.
     pub previous_package: Option<&'a str>,
@@ -172,22 +178,29 @@ impl<'a> Procedure<'a> {
 
     /// Chooses the change. Fails if the host may not have it.
     fn check(&mut self) -> Result<Step, CommandError> {
-        let Situation { member, standing, plan, policy, needs_package, objection, .. } =
+        let Situation { member, standing, plan, policy, restart, needs_package, objection, .. } =
             self.situation;
         let mut action = policy.restrict(choose_action(member, standing, plan)?, plan)?;
-        if needs_package && plan.service.is_running() {
+        if (needs_package || restart.is_some()) && plan.service.is_running() {
             action = Action::Start;
         }
         plan.check(action)?;
         if let Some(objection) = objection.filter(|_| action != Action::Certificates) {
             return Err(CommandError::failure(objection));
         }
-        self.change = if needs_package { Change::Package(action) } else { Change::Files(action) };
+        self.change = match restart {
+            _ if needs_package => Change::Package(action),
+            // A reboot would also start a member that must stay stopped.
+            Some(Restart::Host) if action == Action::Start => Change::Reboot,
+            _ => Change::Files(action),
+        };
         if let Some(Halt { member, .. }) = self.obstacle() {
+            let (done, step) =
+                if restart.is_some() { ("restarted", "restart") } else { ("updated", "update") };
             return Err(CommandError::failure(format!(
-                "not updated, because the update of {member} has failed"
+                "not {done}, because the {step} of {member} has failed"
             ))
-            .with_hint("--only updates other members nevertheless"));
+            .with_hint(format!("--only {step}s other members nevertheless")));
         }
         if !self.is_restart() || plan.data == StoredData::Empty || policy.allow_downtime {
             return Ok(self.prepare());
@@ -312,10 +325,11 @@ impl<'a> Procedure<'a> {
             let is_refused = !self.errors.is_empty();
             self.attempt.take_if(|attempt| !(attempt.is_undone && is_refused));
         } else if !is_suspect {
-            self.errors.push(
-                "that began with its last update; undo the change, and repeat the command"
-                    .to_owned(),
-            );
+            let advice = match self.situation.restart {
+                Some(_) => "that began with its last restart or update",
+                None => "that began with its last update; undo the change, and repeat the command",
+            };
+            self.errors.push(advice.to_owned());
         }
         self.finish()
     }
@@ -372,9 +386,14 @@ impl<'a> Procedure<'a> {
     }
 
     fn halt(&self) -> Option<Halt> {
-        self.open_attempt().map(|attempt| Halt {
+        // A restart must bring its member back, even if that was not ready before.
+        let has_restarted = self.situation.restart.is_some()
+            && self.changes_member()
+            && !matches!(self.phase, Phase::Checking | Phase::Observing);
+        let attempt = self.open_attempt();
+        (attempt.is_some() || has_restarted).then(|| Halt {
             member: self.situation.member.name.clone(),
-            includes_certificates: attempt.has_new_certificates,
+            includes_certificates: attempt.is_some_and(|it| it.has_new_certificates),
         })
     }
 
@@ -399,7 +418,7 @@ impl<'a> Procedure<'a> {
     /// Returns whether the change gives the member other options, another binary or a restart.
     fn changes_member(&self) -> bool {
         match self.change {
-            Change::Package(_) => true,
+            Change::Package(_) | Change::Reboot => true,
             Change::Files(Action::Certificates) => false,
             Change::Files(_) => self.is_restart() || changes_options(self.situation.plan),
         }

@@ -51,6 +51,9 @@ fn run(facts: &str, script: &str) -> String {
         plan: &plan,
         policy: &policy,
         options: if has("corrected") { "other" } else { "" },
+        restart: has("restart")
+            .then_some(Restart::Service)
+            .or(has("reboot").then_some(Restart::Host)),
         needs_package: has("package"),
         previous_package: None,
         objection: has("bad-limit").then_some("too low"),
@@ -91,6 +94,7 @@ fn name_of(step: &Step) -> &'static str {
         Step::Change(Change::Files(Action::Certificates)) => "certificates",
         Step::Change(Change::Files(Action::Reload)) => "reload",
         Step::Change(Change::Files(Action::Start)) => "start",
+        Step::Change(Change::Reboot) => "reboot",
         Step::AwaitReady => "await",
         Step::Verify => "verify",
         Step::GoBack => "back",
@@ -263,4 +267,29 @@ fn an_unhealthy_cluster_can_be_repaired() {
         ("option failed no-quorum", "start", "ok"),
         ("option no-quorum downtime", "observe:unready start", "ok"),
     ]);
+}
+
+#[test]
+fn a_restart_keeps_the_quorum_and_stops_at_the_first_failure() {
+    for (fact, step) in [("restart", "start"), ("reboot", "reboot")] {
+        for (facts, script, outcome) in [
+            ("", "ask observe STEP verify", "ok"),
+            ("certificate", "ask observe STEP verify", "ok"),
+            ("downtime", "observe STEP verify", "ok"),
+            ("dry-run", "ask STEP", "ok"),
+            ("failed", "observe:unready STEP verify", "ok"),
+            ("", "ask:rejected certificates await", "error"),
+            ("no-quorum", "certificates", "error"),
+            ("no-quorum stopped", "reload", "ok"),
+            ("bad-path", "certificates await", "error"),
+            ("", "ask observe STEP verify:unready", "error halted open"),
+            ("", "ask observe STEP:lost", "error halted open"),
+            ("", "ask observe:unready STEP verify:unready", "error halted"),
+            ("no-quorum downtime", "observe:unready STEP:lost", "error halted"),
+            ("halted", "certificates await", "error"),
+        ] {
+            check(&[(&format!("{fact} {facts}"), &script.replace("STEP", step), outcome)]);
+        }
+    }
+    check(&[("reboot halted stopped", "", "error")]);
 }

@@ -135,7 +135,7 @@ fn a_cluster_is_founded_used_extended_and_renewed() {
 
     let earlier = station.read("prod/users/web/password");
     station.ok("callboard setup client web --write /app/");
-    station.ok("callboard setup client web --read /app/");
+    station.ok("callboard setup client web --read /app/ | grep \"may read the keys that start with /it's/\"");
     assert_eq!(station.read("prod/users/web/password"), earlier);
     station.ok(&status_is(201, 1, "/kv/app/a", &format!("{certificate} -X PUT")));
     station.ok("callboard user add taken:pw");

@@ -21,7 +21,7 @@ pub(super) fn directory(pid: Option<u32>) -> PathBuf {
 
 /// Identifies the machine's current run, whose clock is never set back.
 pub fn boot() -> Option<Boot> {
-    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    let id = fs::read_to_string(crate::platform::BOOT_ID_FILE).ok()?;
     let uptime = fs::read_to_string("/proc/uptime").ok()?;
     let seconds: f64 = uptime.split(' ').next()?.parse().ok()?;
     Some(Boot { id: id.trim().to_owned(), uptime_millis: (seconds * 1000.0) as u64 })
