@@ -272,6 +272,9 @@ impl FileParser<'_> {
         let mut list_items = None;
         let text = match (value, setting.kind) {
             (Tree::Null, _) => return Ok(()),
+            (Tree::Number(_) | Tree::List(_) | Tree::Table(_), _) if setting.is_ignored() => {
+                "ignored".to_owned()
+            }
             // As in Go, a duration that is a number is in nanoseconds.
             (Tree::Number(number), Kind::Duration) => {
                 let nanos = whole(&number);

@@ -13,6 +13,7 @@ mod discovery;
 mod effects;
 pub mod env;
 mod error;
+mod feature_gates;
 pub mod file;
 pub mod flags;
 mod members;

@@ -55,7 +55,7 @@ impl RawSettings {
         if value.text.is_empty() && setting.is_empty_unset {
             return Ok(());
         }
-        if let Some(first) = self.0.get(setting.name) {
+        if let Some(first) = self.0.get(setting.name).filter(|_| !setting.is_ignored()) {
             return Err(ConfigError::Twice { first: first.source.clone(), second: value.source });
         }
         self.0.insert(setting.name, value);

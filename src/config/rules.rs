@@ -2,6 +2,7 @@
 //! options of a member without data, like etcd's bootstrap check.
 
 use super::error::{ConfigError, ValueSource};
+use super::feature_gates;
 use super::members::compare_addresses;
 use super::raw::RawSettings;
 use super::tls::{CLIENT_HTTPS, PEER_HTTPS, check_https};
@@ -113,7 +114,8 @@ pub(super) fn validate(
     if config.max_request_bytes == 0 {
         return Err(raw.expected("max-request-bytes", "a positive integer"));
     }
-    check_feature_gates(raw, notices)
+    feature_gates::report(raw, notices);
+    Ok(())
 }
 
 fn check_raft_timing(config: &Config, raw: &RawSettings) -> Result<(), ConfigError> {
@@ -180,38 +182,6 @@ pub(super) fn check_not_unix(
         value: url.to_string(),
         feature: "Unix sockets here; use http://host:port".to_owned(),
     })
-}
-
-/// The names of etcd's feature gates.
-const FEATURE_GATES: [&str; 11] = [
-    "AllAlpha",
-    "AllBeta",
-    "CompactHashCheck",
-    "FastLeaseKeepAlive",
-    "InitialCorruptCheck",
-    "LeaseCheckpoint",
-    "LeaseCheckpointPersist",
-    "PriorityRequest",
-    "SetMemberLocalAddr",
-    "StopGRPCServiceOnDefrag",
-    "TxnModeWriteWithSharedBuffer",
-];
-
-/// Checks the syntax of `feature-gates`. The gates have no effect, so an unknown one, perhaps of a
-/// later etcd, only gets a notice.
-fn check_feature_gates(raw: &RawSettings, notices: &mut Vec<String>) -> Result<(), ConfigError> {
-    let text = raw.effective("feature-gates").text;
-    for gate in text.split(',').map(str::trim).filter(|gate| !gate.is_empty()) {
-        let is_bool = |value: &str| callboard_common::go_values::parse_bool(value.trim()).is_some();
-        let Some((name, _)) = gate.split_once('=').filter(|(_, value)| is_bool(value)) else {
-            return Err(raw.expected("feature-gates", "Name=true or Name=false"));
-        };
-        if !FEATURE_GATES.contains(&name.trim()) {
-            notices
-                .push(format!("option feature-gates: unknown gate {:?} is ignored", name.trim()));
-        }
-    }
-    Ok(())
 }
 
 /// Checks the `initial-*` options of a member without data. A member with data ignores them, as in

@@ -5,7 +5,10 @@ mod unit;
 pub(super) mod value;
 
 pub use self::{
-    table::{Config, SETTINGS},
+    table::{
+        CHECKPOINTS_LEASES, COMPARES_AFTER_COMPACTION, COMPARES_AT_STARTUP, Config, SETTINGS,
+        STOPS_FOR_DEFRAGMENTATION,
+    },
     unit::Unit,
 };
 use super::url::Url;
@@ -246,9 +249,15 @@ impl Setting {
         }
     }
 
+    /// Whether the option has no effect. It then accepts any value, also those of a later etcd.
+    pub fn is_ignored(&self) -> bool {
+        matches!(self.support, SettingSupport::Ignored(_))
+    }
+
     /// Checks that `text` has the right type.
     pub fn check(&self, text: &str) -> Result<(), InvalidValue> {
         let is_valid = match self.kind {
+            _ if self.is_ignored() => true,
             Kind::Text | Kind::Path | Kind::List | Kind::Obsolete | Kind::Members => true,
             Kind::Bool => parse_bool(text).is_some(),
             Kind::Count(min, max) => parse_u64(text).is_some_and(|n| (min..=max).contains(&n)),

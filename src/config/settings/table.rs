@@ -63,14 +63,19 @@ const CAPACITY: Kind = Kind::Count(1, 16_777_216);
 
 const AUTH: &str = "authentication to discovery servers";
 const NO_KEEPALIVE: &str = "each request to a discovery server uses a new connection";
-const NO_PEER_TIMEOUTS: &str = "peer connections use built-in timeouts";
+const NO_PEER_TIMEOUTS: &str = "peer connections use built-in timeouts, and election-timeout decides when a leader counts as lost";
 const NO_BBOLT: &str = "Callboard does not use bbolt";
-const NO_SOCKET_OPTIONS: &str = "listener socket options are not configurable";
 const OBSOLETE: &str = "etcd has ignored it since 2.0";
-const NO_OTHER_CHECKS: &str =
-    "members are compared only by corrupt-check-time, and every record on disk has a checksum";
+pub const COMPARES_AT_STARTUP: &str = "etcd then compares its data with its peers before it serves; \
+    Callboard verifies checksums at startup, and compares the members every corrupt-check-time";
+pub const COMPARES_AFTER_COMPACTION: &str = "etcd then compares the members after each compaction; \
+    Callboard compares them every corrupt-check-time";
+pub const CHECKPOINTS_LEASES: &str =
+    "the remaining TTL of long leases is always replicated and persisted";
+pub const STOPS_FOR_DEFRAGMENTATION: &str = "etcd then reports NOT_SERVING while it defragments; \
+    Callboard continues to serve, and to report SERVING";
 const NO_LOOPBACK: &str = "the gateway does not connect to the member's own client port";
-const NO_TRACING: &str = "this version does not support distributed tracing";
+const NO_TRACING: &str = "etcd then sends traces; Callboard only logs the stages of requests that exceed warning-unary-request-duration";
 
 options! {
     derived {
@@ -328,12 +333,12 @@ options! {
             "Interval between corruption checks, which compare the members' data. A member that differs from the majority stops serving. 0, etcd's default, disables the check.")
             .aliases(&["experimental-corrupt-check-time"]);
         setting("experimental-initial-corrupt-check", Kind::Bool, "false",
-            "Check the data against the other members before serving.").ignored(NO_OTHER_CHECKS);
+            "Check the data against the other members before serving.").ignored(COMPARES_AT_STARTUP);
         setting("experimental-compact-hash-check-enabled", Kind::Bool, "false",
-            "Compare hashes after compactions.").ignored(NO_OTHER_CHECKS);
+            "Compare hashes after compactions.").ignored(COMPARES_AFTER_COMPACTION);
         setting("compact-hash-check-time", Kind::Duration, "1m",
             "Interval between hash comparisons after compactions.")
-            .aliases(&["experimental-compact-hash-check-time"]).ignored(NO_OTHER_CHECKS);
+            .aliases(&["experimental-compact-hash-check-time"]).ignored(COMPARES_AFTER_COMPACTION);
         setting("enable-distributed-tracing", Kind::Bool, "false",
             "Send traces to a collector.").aliases(&["experimental-enable-distributed-tracing"]).ignored(NO_TRACING);
         setting("distributed-tracing-address", Kind::Text, "localhost:4317",
@@ -356,7 +361,7 @@ options! {
             "Comma-separated log destinations: stderr, stdout or file paths. default and systemd/journal are synonyms for stderr.").aliases(&["log-output"]);
         setting("debug", Kind::Bool, "false",
             "Legacy equivalent of log-level=debug. log-level takes precedence.").reloadable();
-        setting("logger", Kind::Choice(&["zap", "capnslog"]), "zap",
+        setting("logger", Kind::Text, "zap",
             "etcd's logging library.").ignored("use log-format instead");
         setting("log-package-levels", Kind::Text, "",
             "Log level for each etcd package.").ignored("log-level applies to the whole process");
@@ -469,39 +474,40 @@ options! {
 
     WithoutEffect {
         setting("max-wals", NUMBER, "5", "Number of log segments to retain.")
-            .ignored("a log segment is deleted once no retained snapshot needs it");
+            .ignored("a log segment is deleted once no retained snapshot needs it, so max-snapshots decides how many remain");
         setting("feature-gates", Kind::Text, "", "etcd features to enable or disable: Name=true,Name=false.")
-            .ignored("the gates control etcd internals");
+            .ignored("Callboard has no feature gates");
         setting("backend-batch-interval", Kind::Duration, "0s", "Interval between database commits.").ignored(NO_BBOLT);
         setting("backend-batch-limit", Kind::Signed, "0", "Number of operations between database commits.").ignored(NO_BBOLT);
-        setting("backend-bbolt-freelist-type", Kind::Choice(&["map", "array"]), "map", "Data structure of the database's free page list.")
+        setting("backend-bbolt-freelist-type", Kind::Text, "map", "Data structure of the database's free page list.")
             .aliases(&["experimental-backend-bbolt-freelist-type"]).ignored(NO_BBOLT).empty_is_unset();
         setting("bootstrap-defrag-threshold-megabytes", NUMBER, "0", "Defragment the database at startup if that frees this many megabytes.")
             .aliases(&["experimental-bootstrap-defrag-threshold-megabytes"]).ignored(NO_BBOLT);
-        setting("experimental-stop-grpc-service-on-defrag", Kind::Bool, "false", "Do not serve while defragmenting.").ignored(NO_BBOLT);
+        setting("experimental-stop-grpc-service-on-defrag", Kind::Bool, "false", "Do not serve while defragmenting.").ignored(STOPS_FOR_DEFRAGMENTATION);
         setting("experimental-txn-mode-write-with-shared-buffer", Kind::Bool, "true", "Use a shared buffer for reads in write transactions.").ignored(NO_BBOLT);
         setting("memory-mlock", Kind::Bool, "false", "Lock the database in RAM.")
-            .aliases(&["experimental-memory-mlock"]).ignored(NO_BBOLT);
+            .aliases(&["experimental-memory-mlock"])
+            .ignored("etcd then locks its database in RAM; Callboard holds all data in memory that can be swapped, unless the unit has MemorySwapMax=0");
         setting("compaction-batch-limit", NUMBER, "1000", "Number of revisions deleted per compaction batch.")
             .aliases(&["experimental-compaction-batch-limit"]).ignored(NO_BBOLT);
         setting("compaction-sleep-interval", Kind::Duration, "10ms", "Pause between compaction batches.")
             .aliases(&["experimental-compaction-sleep-interval"]).ignored(NO_BBOLT);
-        setting("socket-reuse-port", Kind::Bool, "false", "Set SO_REUSEPORT on listeners.").ignored(NO_SOCKET_OPTIONS);
-        setting("socket-reuse-address", Kind::Bool, "false", "Set SO_REUSEADDR on listeners.").ignored(NO_SOCKET_OPTIONS);
+        setting("socket-reuse-port", Kind::Bool, "false", "Set SO_REUSEPORT on listeners.")
+            .ignored("etcd then shares its ports with other processes; Callboard needs the ports of listen-client-urls and listen-peer-urls to itself");
+        setting("socket-reuse-address", Kind::Bool, "false", "Set SO_REUSEADDR on listeners.").ignored("the listeners always have SO_REUSEADDR");
         setting("raft-read-timeout", Kind::Duration, "5s", "Read timeout for peer connections.").ignored(NO_PEER_TIMEOUTS);
         setting("raft-write-timeout", Kind::Duration, "5s", "Write timeout for peer connections.").ignored(NO_PEER_TIMEOUTS);
         setting("downgrade-check-time", Kind::Duration, "5s", "Interval between checks for a requested downgrade.")
             .aliases(&["experimental-downgrade-check-time"]).ignored("Callboard does not use etcd's data format, so etcd downgrades do not apply");
-        setting("v2-deprecation",
-            Kind::Choice(&["not-yet", "write-only", "write-only-drop-data", "gone"]), "not-yet", "Stage of etcd's v2 deprecation.")
-            .ignored("Callboard continues to support v2");
+        setting("v2-deprecation", Kind::Text, "not-yet", "Stage of etcd's v2 deprecation.")
+            .ignored("from write-only on, etcd does not serve v2; Callboard does unless enable-v2 is false, and never drops v2 data");
         setting("experimental-enable-v2v3", Kind::Text, "", "Serve v2 from the v3 keyspace under a prefix.")
             .not_yet("a prefix for v2 keys, because v2 and v3 share one keyspace");
         setting("experimental-v3demo", Kind::Bool, "false", "Enable the v3 API in etcd 2.3.").ignored("the v3 API is always enabled");
         setting("experimental-enable-lease-checkpoint", Kind::Bool, "false", "Replicate the remaining TTL of long leases.")
-            .ignored("the remaining TTL of long leases is always replicated and persisted");
+            .ignored(CHECKPOINTS_LEASES);
         setting("experimental-enable-lease-checkpoint-persist", Kind::Bool, "false", "Persist the remaining TTL of long leases.")
-            .ignored("the remaining TTL of long leases is always replicated and persisted");
+            .ignored(CHECKPOINTS_LEASES);
         setting("next-cluster-version-compatible", Kind::Bool, "false", "Allow a late etcd 3.4 release to join a 3.5 cluster.").ignored("Callboard does not form clusters with etcd members");
         setting("cluster-active-size", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);
         setting("cluster-remove-delay", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE);

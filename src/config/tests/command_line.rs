@@ -362,7 +362,7 @@ fn listeners_that_require_no_client_certificate_are_reported() {
 fn settings_without_effect_are_accepted_and_reported() {
     let LoadedConfig { config, notices, .. } = loaded(
         &["--backend-batch-limit=-5", "--enable-pprof", "-v", "--snapshot=x"],
-        &[("ETCD_FEATURE_GATES", "InitialCorruptCheck=true"), ("ETCD_SOCKET_REUSE_PORT", "1")],
+        &[("ETCD_FEATURE_GATES", "InitialCorruptCheck=false"), ("ETCD_SOCKET_REUSE_PORT", "1")],
     );
     assert_eq!(config, Config::default());
     let starts: Vec<&str> = notices.iter().map(|n| n.split(" effect").next().unwrap()).collect();
@@ -377,11 +377,6 @@ fn settings_without_effect_are_accepted_and_reported() {
             "option --v has no",
         ]
     );
-    let notices = loaded(&["--feature-gates=InitialCorruptCheck=true,Later=true"], &[]).notices;
-    assert!(notices.iter().any(|notice| notice.contains(r#"unknown gate "Later""#)), "{notices:?}");
-    let (line, code) = rejected(&["--feature-gates=InitialCorruptCheck"], &[]);
-    assert!(line.contains("expected Name=true or Name=false"), "{line}");
-    assert_eq!(code, 1);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod auth_token;
 mod command_line;
 mod files;
+mod ignored;
 mod merging;
 mod services;
 mod shipped;

@@ -20,10 +20,19 @@ const IGNORED_HEAD: &str = "\
 # Ignored options
 
 Callboard accepts the following etcd options, so you can leave them in a configuration that you bring
-from etcd. They have no effect, and the member logs a notice for each one that is set.
-[Options](options.md) lists the options that do have an effect.
+from etcd. They accept any value and have no effect, and the member logs a notice for each one that
+is set. [Options](options.md) lists the options that do have an effect.
 
 | Options | Why they have no effect |
+|---|---|";
+
+const GATES_HEAD: &str = "
+## Feature gates
+
+The member logs a notice for each of these gates that `feature-gates` enables. etcd's other gates
+concern only its implementation.
+
+| Gate | What Callboard does instead |
 |---|---|";
 
 const UNSUPPORTED_HEAD: &str = "
@@ -54,6 +63,9 @@ fn ignored_options_page() -> String {
             rows.push(row);
         }
     }
+    let gates = crate::config::feature_gates::GATES;
+    ignored.push(GATES_HEAD.into());
+    ignored.extend(gates.map(|(name, effect)| format!("| `{name}` | {effect} |")));
     [ignored, unsupported].concat().join("\n") + "\n"
 }
 

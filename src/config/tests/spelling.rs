@@ -36,7 +36,7 @@ fn settings_of_one_kind_accept_the_same_notations() {
         for text in accepted {
             assert!(read(setting.name, text).is_some(), "{} {text:?}", setting.name);
         }
-        for text in rejected {
+        for text in rejected.iter().filter(|_| !setting.is_ignored()) {
             assert!(read(setting.name, text).is_none(), "{} {text:?}", setting.name);
         }
         if let Kind::Count(0, max) = setting.kind
