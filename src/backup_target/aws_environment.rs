@@ -31,6 +31,8 @@ const HOST_PREFIXES: [&str; 4] = ["AWS_PROFILE", "AWS_ROLE_", "AWS_CONTAINER_", 
 #[derive(Clone, Default)]
 pub struct AwsEnvironment {
     defaults: Arc<BTreeMap<String, String>>,
+    /// Whether the shared files and the CA bundle count as missing, so that only variables are checked.
+    pub(super) ignores_files: bool,
 }
 
 /// Omits the values, which include secrets.
@@ -46,7 +48,11 @@ impl AwsEnvironment {
     pub fn with_defaults(variables: &BTreeMap<String, String>) -> AwsEnvironment {
         let process = AwsEnvironment::default();
         let defaults = usable_defaults(variables, |name| process.variable(name).is_some());
-        AwsEnvironment { defaults: Arc::new(defaults) }
+        AwsEnvironment { defaults: Arc::new(defaults), ignores_files: false }
+    }
+
+    pub(super) fn without_files(&self) -> AwsEnvironment {
+        AwsEnvironment { ignores_files: true, ..self.clone() }
     }
 
     /// Returns a variable unless it is empty. A Kubernetes Secret often ends with a line break.

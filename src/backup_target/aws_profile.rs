@@ -3,12 +3,17 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs, io,
+    env,
+    fmt::Display,
+    fs, io,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
 };
 
-use callboard_common::{text, tls::pem};
+use callboard_common::{
+    text::{self, DecodeError},
+    tls::pem,
+};
 use object_store::{Certificate, CredentialProvider, aws::AwsCredential};
 
 use super::aws_environment::AwsEnvironment;
@@ -21,6 +26,17 @@ const UNSUPPORTED: [&str; 6] = [
     "sso_session",
     "sso_start_url",
     "login_session",
+];
+
+/// The settings whose values are used.
+const USED: [&str; 7] = [
+    "aws_access_key_id",
+    "aws_secret_access_key",
+    "aws_session_token",
+    "ca_bundle",
+    "endpoint_url",
+    "region",
+    "request_checksum_calculation",
 ];
 
 /// The sets of variables for which the S3 client does not use the instance role.
@@ -166,9 +182,8 @@ pub(super) fn has_checksums(aws: &AwsEnvironment) -> io::Result<bool> {
 
 /// Returns the CA certificates in the file named by `AWS_CA_BUNDLE` or the `ca_bundle` setting.
 pub(super) fn ca_certificates(aws: &AwsEnvironment) -> io::Result<Vec<Certificate>> {
-    let Some(path) = aws.variable("AWS_CA_BUNDLE").or_else(|| setting(aws, "ca_bundle")) else {
-        return Ok(Vec::new());
-    };
+    let path = aws.variable("AWS_CA_BUNDLE").or_else(|| setting(aws, "ca_bundle"));
+    let Some(path) = path.filter(|_| !aws.ignores_files) else { return Ok(Vec::new()) };
     let failed =
         |cause: &dyn std::fmt::Display| io::Error::other(format!("CA bundle {path}: {cause}"));
     let file = fs::read(&path).map_err(|error| failed(&error))?;
@@ -194,13 +209,34 @@ fn read_profile(
 ) -> io::Result<Profile> {
     let path = aws.variable(path_variable).map(PathBuf::from);
     let path = path.or_else(|| Some(env::home_dir()?.join(default_path)));
-    let Some(path) = path else { return Ok(Profile::new()) };
+    let Some(path) = path.filter(|_| !aws.ignores_files) else { return Ok(Profile::new()) };
     let profile = aws.variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-    match text::read(&path) {
-        Ok(text) => Ok(parse_profile(&text, &profile)),
+    let failed =
+        |kind, cause: &dyn Display| io::Error::new(kind, format!("{}: {cause}", path.display()));
+    match fs::read(&path) {
+        Ok(bytes) => decode_profile(&bytes, &profile)
+            .map_err(|error| failed(io::ErrorKind::InvalidInput, &error)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Profile::new()),
-        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
+        Err(error) => Err(failed(error.kind(), &error)),
     }
+}
+
+/// Parses a file. Bytes that are not text count only in the settings that are used, and a NUL
+/// character anywhere outside comments, because it indicates another encoding.
+fn decode_profile(bytes: &[u8], profile: &str) -> Result<Profile, DecodeError> {
+    let (text, error) = text::decode_lossy(bytes);
+    let values = parse_profile(&text, profile);
+    let mut used = USED.iter().filter_map(|name| values.get(*name));
+    let is_affected = used.any(|value| value.contains(char::REPLACEMENT_CHARACTER))
+        || text.lines().any(|line| without_comment(line).contains('\0'));
+    error.filter(|_| is_affected).map_or(Ok(values), Err)
+}
+
+/// Removes a comment, which begins a line or follows whitespace.
+fn without_comment(line: &str) -> &str {
+    let is_comment = |at: &usize| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
+    let start = line.match_indices(['#', ';']).map(|(at, _)| at).find(is_comment);
+    &line[..start.unwrap_or(line.len())]
 }
 
 /// Returns the non-empty values in the sections `[PROFILE]` and `[profile PROFILE]`, by lowercase
@@ -209,9 +245,9 @@ fn parse_profile(text: &str, profile: &str) -> Profile {
     let (mut values, mut is_selected) = (BTreeMap::new(), false);
     let mut skipped_indent = None;
     for line in text.lines() {
-        let (indent, line) = (line.len() - line.trim_start().len(), line.trim());
+        let (indent, line) = (line.len() - line.trim_start().len(), without_comment(line).trim());
         let is_nested = skipped_indent.is_some_and(|parent| indent > parent);
-        if is_nested || line.is_empty() || line.starts_with(['#', ';']) {
+        if is_nested || line.is_empty() {
             continue;
         }
         skipped_indent = None;
@@ -219,8 +255,7 @@ fn parse_profile(text: &str, profile: &str) -> Profile {
             let section = section.trim();
             is_selected = section.strip_prefix("profile ").unwrap_or(section).trim() == profile;
         } else if is_selected && let Some((name, value)) = line.split_once('=') {
-            let end = [" #", " ;", "\t#", "\t;"].iter().filter_map(|mark| value.find(mark)).min();
-            let value = value[..end.unwrap_or(value.len())].trim();
+            let value = value.trim();
             if !value.is_empty() {
                 values.insert(name.trim().to_ascii_lowercase(), value.to_owned());
             } else if name.trim() != "s3" {
@@ -234,6 +269,19 @@ fn parse_profile(text: &str, profile: &str) -> Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytes_that_are_not_text_matter_only_in_used_settings() {
+        for (bytes, is_accepted) in [
+            (&b"# ge\xe4ndert \0\n[default] ; \xe4\nregion = a # \xe4"[..], true),
+            (b"[default]\nregion = a\nowner = J\xf6rg\n[b\xfcro]\nregion = \xe4", true),
+            (b"[default]\nregion = \xe4", false),
+            (b"#\0\n\0[\0d\0", false),
+        ] {
+            let region = decode_profile(bytes, "default").ok().map(|it| it["region"].clone());
+            assert_eq!(region.as_deref(), is_accepted.then_some("a"), "{bytes:?}");
+        }
+    }
 
     #[test]
     fn values_are_read_from_the_named_profile() {

@@ -70,6 +70,14 @@ impl Destination {
         Ok(Box::new(PrefetchingTarget::new(open()?, Arc::new(open))))
     }
 
+    /// Returns the fault of the AWS files that would keep a member from using a bucket.
+    pub fn find_file_fault(&self) -> Option<io::Error> {
+        match self {
+            Destination::Bucket(_) => s3::check_files(&AwsEnvironment::default()).err(),
+            Destination::Directory(_) => None,
+        }
+    }
+
     /// Returns a guard for the mount of a directory, or `None` for a bucket.
     /// `record` is the file that records the mount point across restarts.
     pub fn mount_guard(&self, record: PathBuf) -> Option<Arc<MountGuard>> {

@@ -37,29 +37,36 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// error is reported.
 const RETRIES_MAX: usize = 4;
 
+/// What the client has from the shared AWS files and the CA bundle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FilesInUse {
+    /// The files have not been read yet, so the client must not be used.
+    None,
+    Settings,
+    SettingsAndCredentials,
+}
+
 /// An S3 bucket, or a prefix within one.
 pub(super) struct Bucket {
     runtime: Runtime,
     name: String,
     aws: AwsEnvironment,
     store: AmazonS3,
-    /// Whether the client reads its credentials from the credentials file.
-    has_file_credentials: bool,
+    files: FilesInUse,
     prefix: String,
 }
 
 impl Bucket {
-    /// Opens `BUCKET` or `BUCKET/PREFIX`.
+    /// Opens `BUCKET` or `BUCKET/PREFIX`. Checks only the variables.
     pub(super) fn open(location: &str, aws: &AwsEnvironment) -> io::Result<Bucket> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         if name.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the bucket name is missing"));
         }
         check_printable("the bucket name", name)?;
-        let credentials = FileCredentials::find(aws);
         Ok(Bucket {
-            has_file_credentials: credentials.is_some(),
-            store: client(name, aws, credentials)?,
+            files: FilesInUse::None,
+            store: client(name, &aws.without_files(), None)?,
             // This comes after the errors, because a runtime cannot be dropped within another.
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
             name: name.to_owned(),
@@ -68,22 +75,32 @@ impl Bucket {
         })
     }
 
-    /// Switches to the credentials file if it has appeared since the bucket was opened. A lack of
-    /// credentials fails each request rather than [`Bucket::open`], so that a member still starts.
-    fn find_credentials(&mut self) -> io::Result<()> {
-        if !self.has_file_credentials {
-            let Some(credentials) = FileCredentials::find(&self.aws) else {
-                return aws_profile::check_fallback(&self.aws);
-            };
-            self.store = client(&self.name, &self.aws, Some(credentials))?;
-            self.has_file_credentials = true;
+    /// Reads the files, and switches to the credentials file if it has appeared. Their faults and a
+    /// lack of credentials fail each request rather than [`Bucket::open`], so that a member still starts.
+    fn read_files(&mut self) -> io::Result<()> {
+        if self.files == FilesInUse::SettingsAndCredentials {
+            return Ok(());
         }
-        Ok(())
+        if let Some(credentials) = FileCredentials::find(&self.aws) {
+            self.store = client(&self.name, &self.aws, Some(credentials))?;
+            self.files = FilesInUse::SettingsAndCredentials;
+            return Ok(());
+        }
+        if self.files == FilesInUse::None {
+            self.store = client(&self.name, &self.aws, None)?;
+            self.files = FilesInUse::Settings;
+        }
+        aws_profile::check_fallback(&self.aws)
     }
 
     fn path(&self, name: &str) -> ObjectPath {
         ObjectPath::from(format!("{}/{name}", self.prefix))
     }
+}
+
+/// Fails if the AWS files have a fault that would fail every request.
+pub(super) fn check_files(aws: &AwsEnvironment) -> io::Result<()> {
+    client("bucket", aws, None).map(drop)
 }
 
 /// Like [`AmazonS3Builder::from_env`], but without a checksum algorithm, which could not be unset.
@@ -165,7 +182,7 @@ fn client(
 
 impl BackupTarget for Bucket {
     fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
-        self.find_credentials()?;
+        self.read_files()?;
         // Object keys contain the prefix in this percent-encoded form.
         let mut root = ObjectPath::from(self.prefix.as_str()).to_string();
         if !root.is_empty() {
@@ -191,7 +208,7 @@ impl BackupTarget for Bucket {
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
-        self.find_credentials()?;
+        self.read_files()?;
         let path = self.path(name);
         let mut first = Vec::new();
         content.take(PART_BYTES as u64).read_to_end(&mut first)?;
@@ -212,7 +229,7 @@ impl BackupTarget for Bucket {
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        self.find_credentials()?;
+        self.read_files()?;
         let path = self.path(name);
         let file = self.runtime.block_on(self.store.get(&path)).map_err(redact_s3_error)?;
         let stream = file.into_stream();
@@ -220,7 +237,7 @@ impl BackupTarget for Bucket {
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
-        self.find_credentials()?;
+        self.read_files()?;
         let path = self.path(name);
         match self.runtime.block_on(self.store.delete(&path)) {
             Err(object_store::Error::NotFound { .. }) => Ok(()),

@@ -144,6 +144,12 @@ pub(super) fn check_settings(config: &Config) -> io::Result<()> {
     target.map(drop).map_err(|error| io::Error::other(format!("{to}: {error}")))
 }
 
+/// Describes a fault of the AWS files, which fails the backup but not the member's startup.
+pub(super) fn find_file_fault(config: &Config) -> Option<String> {
+    let fault = Destination::parse(config.backup_to.as_ref()?).ok()?.find_file_fault()?;
+    Some(format!("the backup will fail: {fault}"))
+}
+
 /// Returns when the member's log was created. A copy of the directory may yield a later time.
 fn member_since(data_dir: &DataDir) -> UnixNanos {
     let created = fs::metadata(data_dir.log_marker()).and_then(|marker| marker.modified()).ok();

@@ -174,7 +174,7 @@ pub fn check_files(config: &Config) -> Result<Vec<String>, RunError> {
         // The member may be serving, and the check must not prevent its reload.
         Err(error) => vec![error],
     };
-    Ok(defects.iter().map(ToString::to_string).collect())
+    Ok(defects.iter().map(ToString::to_string).chain(backup::find_file_fault(config)).collect())
 }
 
 /// Returns whether this is a member that has etcd's data or none.

@@ -34,7 +34,7 @@ pub fn read(path: &Path) -> io::Result<String> {
 }
 
 /// Like [`decode`], but also returns the text if there is an error, with U+FFFD for invalid bytes.
-pub(crate) fn decode_lossy(bytes: &[u8]) -> (Cow<'_, str>, Option<DecodeError>) {
+pub fn decode_lossy(bytes: &[u8]) -> (Cow<'_, str>, Option<DecodeError>) {
     let (text, encoding, has_errors) = UTF_8.decode(bytes);
     let line_of = |c: char| Some(text.split_once(c)?.0.split('\n').count());
     let invalid_line = has_errors.then_some(char::REPLACEMENT_CHARACTER).and_then(line_of);

@@ -217,7 +217,7 @@ fn the_endpoint_and_role_of_an_aws_profile_are_not_silently_ignored() {
         ("AWS_EC2_METADATA_DISABLED", "true"),
     ];
     let output = callboard(&["serve", "--check-config", "--backup-to=s3://b"], &env, dir.path());
-    assert!(String::from_utf8_lossy(&output.stderr).contains("endpoint_url"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("endpoint_url"), "{output:?}");
 
     let mut variables = test_support::bucket::Bucket::start().variables().to_vec();
     variables.extend(env.map(|(name, value)| (name, value.to_owned())));

@@ -68,7 +68,7 @@ fn real_bucket_takes_multipart_uploads_from_successive_leaders() {
     let output = backup(&["list", "--from", &target], &with_line_breaks);
     assert!(output.status.success(), "{}", text(&output));
     let latin1 = dir.path().join("latin1");
-    std::fs::write(&latin1, b"[default]\n# caf\xe9\n").unwrap();
+    std::fs::write(&latin1, b"[default]\nregion = caf\xe9\n").unwrap();
     for (name, value, cause) in [
         ("AWS_CONFIG_FILE", latin1.to_str().unwrap(), "line 2 is not valid UTF-8"),
         ("AWS_CA_BUNDLE", "", "ertificate"),
@@ -107,6 +107,21 @@ fn bucket_outage_loses_no_changes() {
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("revision 17"), "{}", text(&output));
     assert!(bucket.names().iter().all(|name| name.starts_with("backups/")));
+}
+
+#[test]
+fn a_fault_in_the_aws_files_fails_only_the_backup_and_only_until_it_is_corrected() {
+    let bucket = Bucket::start();
+    let mut server = Server::prepare(&["--backup-to=s3://b", "--backup-interval=100ms"]);
+    let file = server.dir().join("aws");
+    fs::write(&file, "[default]\nrequest_checksum_calculation = never\n").unwrap();
+    let variable = ("AWS_CONFIG_FILE", file.display().to_string());
+    server.spawn_with_variables(&[&bucket.variables()[..], &[variable]].concat());
+    server.wait_ready();
+    wait_for_problem(&server, "destination");
+    server.wait_for_log("expected when_supported");
+    fs::write(&file, b"# ge\xe4ndert\n[default]\n").unwrap();
+    poll(WAIT, || bucket.names().pop()).expect("a file in the bucket");
 }
 
 #[test]
