@@ -1,6 +1,6 @@
 //! Generates Rust code from the files in `proto/`, without `protoc`: the messages with their
 //! Protobuf and JSON encodings, and the descriptors and symbol names for gRPC server reflection.
-//! Also embeds the dashboard files in `ui/`.
+//! Also embeds the dashboard files in `ui/`, and checks that the libraries have their settings.
 
 use std::{
     collections::BTreeMap,
@@ -55,10 +55,36 @@ const SECRETS: [&str; 7] = [
     ".etcdserverpb.AuthUserChangePasswordRequest",
 ];
 
+/// The variables of `.cargo/config.toml` that change how libraries are built. No feature replaces them.
+const LIBRARY_VARIABLES: [&str; 2] = ["AWS_LC_SYS_NO_JITTER_ENTROPY", "MIMALLOC_DEFINES"];
+
+/// Fails the build if Cargo has not read `.cargo/config.toml`, as with `cargo install --git`. Cargo
+/// would not show a warning there. Any value counts as a deliberate choice.
+fn check_variables() -> Result<(), Box<dyn Error>> {
+    for name in LIBRARY_VARIABLES {
+        println!("cargo:rerun-if-env-changed={name}");
+    }
+    if LIBRARY_VARIABLES.iter().all(|name| env::var_os(name).is_some()) {
+        return Ok(());
+    }
+    let config = fs::read_to_string(".cargo/config.toml")?;
+    let settings = config.lines().filter_map(|line| line.split_once(" = "));
+    let needed = settings.filter(|(name, _)| LIBRARY_VARIABLES.contains(name));
+    let needed: Vec<_> = needed.map(|(name, value)| format!("{name}={value}")).collect();
+    println!(
+        "cargo::error=Cargo has not read Callboard's .cargo/config.toml, so the binary would use more \
+         memory, and its commands with TLS would be slower. Build in the source tree, or first run: \
+         export {}",
+        needed.join(" ")
+    );
+    Ok(())
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     println!("cargo:rerun-if-changed=ui");
     println!("cargo:rerun-if-changed=build.rs");
+    check_variables()?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let descriptors = protox::compile(FILES, ["proto"])?;
 
