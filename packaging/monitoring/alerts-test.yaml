@@ -55,7 +55,6 @@ tests:
       - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r2"}', values: "1"}
       - {series: 'callboard_replica_data_age_seconds{job="callboard",instance="r3"}', values: "0+60x70"}
       - {series: 'etcd_server_has_leader{job="callboard",instance="r3"}', values: "0x70"}
-      - {series: 'etcd_server_leader_changes_seen_total{job="callboard",instance="r3"}', values: "0+1x70"}
       - {series: 'callboard_backup_lag_seconds{job="callboard",instance="r3"}', values: "0+60x70"}
       - {series: 'callboard_backup_problem{job="callboard",instance="r3",reason="upload"}', values: "1x70"}
       - {series: 'etcd_server_is_learner{job="callboard",instance="r3"}', values: "1x70"}
@@ -87,9 +86,10 @@ tests:
   - name: a member restarts repeatedly
     interval: 1m
     input_series:
-      - {series: 'process_start_time_seconds{job="callboard",instance="n1"}', values: "1 1 60 60 120"}
-      - {series: 'process_start_time_seconds{job="callboard",instance="n2"}', values: "1 1 60 60 60"}
-      - {series: 'process_start_time_seconds{job="other",instance="x"}', values: "1 2 3 4 5"}
+      - {series: 'callboard_unplanned_start_time_seconds{job="callboard",instance="n1"}', values: "0 0 60 60 120"}
+      - {series: 'callboard_unplanned_start_time_seconds{job="callboard",instance="n2"}', values: "1 0 60 0 0"}
+      - {series: 'callboard_unplanned_start_time_seconds{job="callboard",instance="n3"}', values: "0 0 0 0 0"}
+      - {series: 'process_start_time_seconds{job="callboard",instance="n3"}', values: "1 2 3 4 5"}
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
@@ -160,7 +160,11 @@ tests:
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="0.1024"}', values: "0+98x70"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="0.2048"}', values: "0+100x70"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="+Inf"}', values: "0+100x70"}
-      - {series: 'etcd_server_leader_changes_seen_total{job="callboard",instance="n1"}', values: "1x10 2x10 3x10 4x10 5x30"}
+      - {series: 'callboard_unplanned_leader_changes_total{job="callboard",instance="n1"}', values: "0x10 1x20 2x40"}
+      - {series: 'callboard_unplanned_leader_changes_total{job="callboard",instance="n2"}', values: "0x20 1x20 2x30"}
+      # Another cluster has had three elections, and many planned transfers.
+      - {series: 'callboard_unplanned_leader_changes_total{job="callboard-b",instance="m1"}', values: "0x10 3x60"}
+      - {series: 'etcd_server_leader_changes_seen_total{job="callboard-b",instance="m1"}', values: "0+1x70"}
     promql_expr_test:
       - expr: *firing
         eval_time: 60m

@@ -69,11 +69,14 @@ groups:
           description: "A peer has a different history. Each side may have the only copy of its writes."
           command: "callboard doctor"
       - alert: CallboardMemberRestarts
-        expr: changes(process_start_time_seconds{job=~".*callboard.*"}[1h]) >= 2
+        # The gauge rises with each unplanned start, and falls to 0 with a planned one.
+        expr: |
+          changes(callboard_unplanned_start_time_seconds[1h])
+            - resets(callboard_unplanned_start_time_seconds[1h]) >= 2
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour"
-          description: "The member restarted at least twice in an hour. The log lines before each restart give the reason."
+          description: "The member restarted at least twice in an hour without having been told to stop. The log lines before each restart give the reason."
           command: "journalctl -u callboard -n 100"
       - alert: CallboardMemberNeverStarted
         # No member is connected to it, and Prometheus has not seen it for a day.
@@ -127,14 +130,12 @@ groups:
           description: "A replica is down, cut off or slow, so its clients get stale data or none. The voters are not affected."
           command: "callboard doctor"
       - alert: CallboardLeaderChanges
-        expr: |
-          increase(etcd_server_leader_changes_seen_total[1h]) > 3
-            and on (job) callboard_build_info
-            unless on (job, instance) callboard_replica_data_age_seconds
+        # Each change is counted by one member.
+        expr: sum by (job) (increase(callboard_unplanned_leader_changes_total[1h])) > 3.5
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has seen {{ $value | printf "%.0f" }} leader changes in an hour'
-          description: "The leader changed more than three times in an hour. A disk, a CPU or the network is too slow."
+          summary: 'the leader of {{ $labels.job }} has changed {{ $value | printf "%.0f" }} times in an hour'
+          description: "The leader changed more than three times in an hour, not counting planned transfers. Leaders have crashed, or a disk, a CPU or the network is too slow."
           command: "callboard top"
       - alert: CallboardSlowNetwork
         expr: |

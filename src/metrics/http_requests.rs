@@ -1,6 +1,7 @@
 //! Counts the responses of `/v2/keys` and `/kv`.
 
-use prometheus::{IntCounter, Opts};
+use http::StatusCode;
+use prometheus::{IntCounter, IntCounterVec, Opts};
 
 use super::adder::Adder;
 
@@ -11,6 +12,7 @@ pub enum V2RequestKind {
     Read,
     /// A successful write.
     Write,
+    /// A long poll or an event stream.
     Watch,
     /// Any rejected request.
     Rejected,
@@ -57,5 +59,31 @@ impl RequestCounters {
 
     pub(super) fn watches(&self) -> u64 {
         self.watches.get()
+    }
+}
+
+/// The rejected requests, by their exact status.
+#[derive(Debug)]
+pub(super) struct ErrorCounters(IntCounterVec);
+
+impl ErrorCounters {
+    pub(super) fn register(add: &Adder) -> ErrorCounters {
+        let help = "Rejected requests for /v2/keys and /kv, by API and HTTP status.";
+        let counters = add.counters("callboard_http_errors_total", help, &["api", "status"]);
+        // Prometheus misses the first increase of a series that begins with it.
+        for api in ["kv", "v2"] {
+            for status in ["401", "403", "429", "503"] {
+                counters.with_label_values(&[api, status]);
+            }
+        }
+        ErrorCounters(counters)
+    }
+
+    pub(super) fn count(&self, api: &str, kind: V2RequestKind, status: u16) {
+        if kind == V2RequestKind::Rejected
+            && let Ok(status) = StatusCode::from_u16(status)
+        {
+            self.0.with_label_values(&[api, status.as_str()]).inc();
+        }
     }
 }

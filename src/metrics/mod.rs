@@ -30,7 +30,7 @@ use prometheus::{
 pub(crate) use self::adder::{Adder, define_metrics};
 use self::{
     adder::{disk_buckets, powers_of_two},
-    http_requests::RequestCounters,
+    http_requests::{ErrorCounters, RequestCounters},
     memory::MemoryMetrics,
     rpc_durations::RpcDurations,
 };
@@ -126,6 +126,8 @@ define_metrics! {
             "etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted."),
         pub slow_read_indexes: IntCounter = add.counter("etcd_server_slow_read_indexes_total",
             "The total number of pending read indexes not in sync with leader's or timed out read index requests."),
+        pub unplanned_start_time: IntGauge = add.gauge("callboard_unplanned_start_time_seconds",
+            "The Unix time of this start if the previous run did not end by SIGTERM or SIGINT, else 0."),
         pub config_sources: IntGaugeVec = add.gauges(metric_names::CONFIG_SOURCE_INFO,
             "1 for the configuration file, or for each flag and variable that sets an option.",
             &["source", "name"]),
@@ -157,6 +159,7 @@ define_metrics! {
         kv_requests: RequestCounters = RequestCounters::register(add,
             metric_names::HTTP_KV_REQUESTS_TOTAL,
             "Responses of /kv, by request kind and status class."),
+        http_errors: ErrorCounters = ErrorCounters::register(add),
         pub v2_poll_rereads: IntCounter = add.counter(metric_names::V2_POLL_REREADS_TOTAL,
             "v2 long polls that got error 401 because several keys changed in one revision."),
         _process: ProcessCollector = add.metric(ProcessCollector::new()),
@@ -225,8 +228,8 @@ define_metrics! {
 
 fn request_seconds(add: &Adder, class: &str) -> Histogram {
     let help = "Time that requests waited for replication and the disk.";
-    let opts = HistogramOpts::new("callboard_request_seconds", help).const_label("class", class);
-    add.metric(Histogram::with_opts(opts.buckets(powers_of_two(0.000_064, 16))))
+    let opts = HistogramOpts::new(metric_names::REQUEST_SECONDS, help).const_label("class", class);
+    add.metric(Histogram::with_opts(opts.buckets(powers_of_two(0.000_064, 18))))
 }
 
 impl CompactionMetrics {
@@ -286,12 +289,14 @@ impl Metrics {
     /// Counts a response to a request for `/v2/keys`.
     pub fn count_request(&self, kind: V2RequestKind, status: u16) {
         self.requests.count(kind, status);
+        self.http_errors.count("v2", kind, status);
     }
 
     /// Counts a response to a request for `/kv`.
     pub fn count_kv_request(&self, kind: V2RequestKind, status: u16) {
         self.requests.count(kind, status);
         self.kv_requests.count(kind, status);
+        self.http_errors.count("kv", kind, status);
     }
 
     /// Returns the number of v2 watches so far.
@@ -363,6 +368,8 @@ mod tests {
             r#"callboard_http_v2_requests_total{code="201",kind="write"} 1"#,
             r#"callboard_http_v2_requests_total{code="4xx",kind="refused"} 1"#,
             r#"callboard_http_kv_requests_total{code="4xx",kind="refused"} 1"#,
+            r#"callboard_http_errors_total{api="kv",status="404"} 1"#,
+            r#"callboard_http_errors_total{api="kv",status="429"} 0"#,
             r#"callboard_http_kv_requests_total{code="201",kind="write"} 0"#,
             r#"callboard_http_v2_requests_total{code="2xx",kind="read"} 0"#,
         ] {

@@ -29,6 +29,7 @@ use crate::{
     },
     metrics::Metrics,
     service::{self, ApiContext},
+    storage::run_marker,
     systemd,
     telemetry::Telemetry,
     tls::Dialer,
@@ -89,6 +90,11 @@ impl<'a> RunningMember<'a> {
         super::alarm::start(&runtime.locked, &api);
         connect_peer_port(config, &runtime, &api);
 
+        // A full disk must not prevent the start.
+        if run_marker::set(&*runtime.locked.disk, &runtime.locked.dir).unwrap_or(false) {
+            let seconds = api.monitoring.start_time.0 / 1_000_000_000;
+            metrics.unplanned_start_time.set(seconds as i64);
+        }
         drivers::log_capacity(config);
         let guarded = Arc::clone(&api);
         runtime.threads.memory.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
@@ -136,9 +142,18 @@ impl<'a> RunningMember<'a> {
 
     /// Stops a member that has not served clients yet. Fails if it was removed from the cluster.
     pub(super) async fn abort_startup(self, reason: StopReason) -> Result<(), RunError> {
-        reason.log();
+        self.begin_stop(reason);
         self.runtime.stop(self.config).await?;
         if reason == StopReason::Removed { Err(RunError::Removed) } else { Ok(()) }
+    }
+
+    /// Logs why the member stops, and records a planned stop for the next start.
+    fn begin_stop(&self, reason: StopReason) {
+        reason.log();
+        if let StopReason::Signal(_) = reason {
+            let locked = &self.runtime.locked;
+            _ = run_marker::clear(&*locked.disk, &locked.dir); // it may not have been created
+        }
     }
 
     /// Starts the HTTP server and the periodic tasks of the APIs. `has_data` is whether the data
@@ -223,7 +238,7 @@ impl<'a> RunningMember<'a> {
         reason: StopReason,
         clients: ClientServer,
     ) -> Result<(), RunError> {
-        reason.log();
+        self.begin_stop(reason);
         if !reason.is_restart() {
             systemd::notify(systemd::STOPPING);
         }

@@ -39,6 +39,7 @@ pub mod recovery;
 pub mod rejoin_record;
 pub mod revision_floor;
 pub mod roster;
+pub mod run_marker;
 pub mod salvage;
 pub mod sim_disk;
 pub mod snapshot;

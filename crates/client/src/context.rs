@@ -169,14 +169,17 @@ impl Context {
     }
 
     /// Returns `command` with the connection options needed to reach the same cluster, unless it
-    /// already has them. Options set through environment variables are omitted because they still
-    /// apply.
+    /// already has them. Options from environment variables or a saved context are omitted because
+    /// they still apply.
     pub fn command_line(&self, command: &str) -> String {
         let global = &self.global;
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let endpoints = Some(global.endpoints.join(","));
         let options = [
-            ("endpoints", endpoints.filter(|endpoints| endpoints != DEFAULT_ENDPOINT)),
+            (
+                "endpoints",
+                endpoints.filter(|it| it != DEFAULT_ENDPOINT || global.context.is_some()),
+            ),
             ("discovery-srv", global.discovery_srv.clone()),
             ("cacert", path(&global.cacert)),
             ("cert", path(&global.cert)),
@@ -191,14 +194,24 @@ impl Context {
             ),
         ];
         let mut line = "callboard".to_owned();
+        if global.given.is_flag("context") {
+            let name = global.context.as_deref().unwrap_or_default();
+            _ = write!(line, " --context {}", shell_quoted(name));
+        }
+        // A context's user applies only to its endpoints.
+        let is_from_context = |name| {
+            global.context.is_some()
+                && !global.given.contains(name)
+                && !(name == "user" && command.contains("--endpoints "))
+        };
         for (name, value) in options {
             let is_variable = |value: &String| {
                 settings::variables(name)
                     .iter()
                     .any(|variable| self.variable(variable) == Some(value))
             };
-            let is_own = command.contains(&format!("--{name} "));
-            let value = value.filter(|value| !value.is_empty() && !is_own && !is_variable(value));
+            let is_supplied = command.contains(&format!("--{name} ")) || is_from_context(name);
+            let value = value.filter(|it| !it.is_empty() && !is_supplied && !is_variable(it));
             if let Some(value) = value {
                 _ = write!(line, " --{name} {}", shell_quoted(&value));
             }

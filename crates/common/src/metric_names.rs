@@ -3,6 +3,7 @@
 
 pub const AUDIT_DROPPED_TOTAL: &str = "callboard_audit_dropped_total";
 pub const AUTH_ANONYMOUS_RANGES: &str = "callboard_auth_anonymous_ranges";
+pub const AUTH_TOKEN_KEY_INFO: &str = "callboard_auth_token_key_info";
 pub const BACKUP_BYTES_TOTAL: &str = "callboard_backup_bytes_total";
 pub const BACKUP_ENABLED: &str = "callboard_backup_enabled";
 pub const BACKUP_INTERVAL_SECONDS: &str = "callboard_backup_interval_seconds";
@@ -37,6 +38,7 @@ pub const ETCD_MVCC_DB_TOTAL_SIZE_IN_USE_IN_BYTES: &str = "etcd_mvcc_db_total_si
 pub const ETCD_MVCC_DELETE_TOTAL: &str = "etcd_mvcc_delete_total";
 pub const ETCD_MVCC_PUT_TOTAL: &str = "etcd_mvcc_put_total";
 pub const ETCD_NETWORK_ACTIVE_PEERS: &str = "etcd_network_active_peers";
+pub const ETCD_NETWORK_PEER_RECEIVED_BYTES_TOTAL: &str = "etcd_network_peer_received_bytes_total";
 pub const ETCD_NETWORK_PEER_ROUND_TRIP_TIME_SECONDS: &str =
     "etcd_network_peer_round_trip_time_seconds";
 pub const ETCD_SERVER_HAS_LEADER: &str = "etcd_server_has_leader";
@@ -95,10 +97,12 @@ pub const REPLICA_LAG_SECONDS: &str = "callboard_replica_lag_seconds";
 pub const REQUESTS_REFUSED_TOTAL: &str = "callboard_requests_refused_total";
 pub const REQUESTS_UNDER_WAY: &str = "callboard_requests_under_way";
 pub const RESPONSES_REFUSED_TOTAL: &str = "callboard_responses_refused_total";
+pub const REQUEST_SECONDS: &str = "callboard_request_seconds";
 pub const SCRUB_CORRUPT_FILES_TOTAL: &str = "callboard_scrub_corrupt_files_total";
 pub const SCRUB_REPAIR_PENDING: &str = "callboard_scrub_repair_pending";
 pub const SERVICES_LARGEST_SERVICE_INSTANCES: &str = "callboard_services_largest_service_instances";
 pub const SERVICES_SKIPPED_KEYS: &str = "callboard_services_skipped_keys";
+pub const TLS_CERTIFICATE_DEFECT: &str = "callboard_tls_certificate_defect";
 pub const TLS_CERTIFICATE_NOT_AFTER_SECONDS: &str = "callboard_tls_certificate_not_after_seconds";
 pub const TLS_CERTIFICATE_UNTRUSTED: &str = "callboard_tls_certificate_untrusted";
 pub const TLS_CERTIFICATE_WARN_AFTER_SECONDS: &str = "callboard_tls_certificate_warn_after_seconds";
@@ -109,6 +113,7 @@ pub const TRACKED_BYTES: &str = "callboard_tracked_bytes";
 pub const TRACKED_DISCARDED_VERSIONS_TOTAL: &str = "callboard_tracked_discarded_versions_total";
 pub const TRACKED_DISCARDS_FROM_LARGEST: &str = "callboard_tracked_discards_from_largest";
 pub const UNAVAILABLE: &str = "callboard_unavailable";
+pub const UNPLANNED_LEADER_CHANGES_TOTAL: &str = "callboard_unplanned_leader_changes_total";
 pub const V2_POLL_FIRST_EVENT_ONLY: &str = "callboard_v2_poll_first_event_only";
 pub const V2_POLL_REREADS_TOTAL: &str = "callboard_v2_poll_rereads_total";
 

@@ -28,6 +28,7 @@ use callboard_client::{
     error::{CommandError, ExitStatus},
     input::variables::option_value,
     local_data::LocalData,
+    rpc::FailureKind,
     saved_contexts,
     settings::{self, GivenOptions, GlobalArgs, Program},
 };
@@ -156,6 +157,12 @@ fn execute(
             };
             if let (Some(name), true) = (&context.global.context, is_about_cluster) {
                 error = error.with_hint(format!("using the context {name}"));
+            }
+            if uses_contexts
+                && error.kind == Some(FailureKind::Outage)
+                && let Some(hint) = local_member::hint(&context.global, local_data)
+            {
+                error = error.with_hint(hint);
             }
             if context.global.is_etcdctl {
                 // etcdctl logs in while it connects, and reports a failure to do so separately.

@@ -1,4 +1,5 @@
-//! Directs `status`, `doctor` and `top` to this host's member if the user has named no cluster.
+//! Directs `status`, `doctor` and `top` to this host's member if the user has named no cluster, and
+//! tells the users of other commands where that member is.
 //!
 //! They present the member's own certificate, which only root and the service can read. In a cluster
 //! from `callboard setup`, it names no user, and so gives no access to keys.
@@ -11,6 +12,7 @@ use callboard_client::{
     rpc::{RpcError, api::etcdserverpb::StatusRequest, client::Client},
     settings::{DEFAULT_ENDPOINT, GlobalArgs},
 };
+use callboard_common::quoting::shell_quoted;
 use rustix::{
     fs::{Access, access},
     process::geteuid,
@@ -30,14 +32,11 @@ pub async fn complete(
         _ => return Ok(()),
     };
     let is_given = |option| global.given.contains(option);
-    if global.context.is_some() || is_given("endpoints") || is_given("discovery-srv") {
+    if names_cluster(global) {
         return Ok(());
     }
     let Some(member) = local_data.local_member().transpose() else { return Ok(()) };
-    let is_default = |url: &String| {
-        matches!(url.strip_prefix("http://"), Some(DEFAULT_ENDPOINT | "localhost:2379"))
-    };
-    if member.as_ref().is_ok_and(|member| member.endpoints.iter().all(is_default))
+    if member.as_ref().is_ok_and(|member| member.endpoints.iter().all(|url| is_default(url)))
         || responds(global, DEFAULT_ENDPOINT).await
     {
         return Ok(());
@@ -61,6 +60,42 @@ pub async fn complete(
         }
     }
     Ok(())
+}
+
+/// Returns how to reach the cluster of this host's member, for a command that has found nothing at
+/// the default endpoint.
+pub fn hint(global: &GlobalArgs, local_data: &dyn LocalData) -> Option<String> {
+    if names_cluster(global) || global.endpoints != [DEFAULT_ENDPOINT] {
+        return None;
+    }
+    let Ok(member) = local_data.local_member().transpose()? else {
+        return Some(
+            "this host has a member, whose configuration this user cannot use; name its cluster \
+             with --context or --endpoints"
+                .to_owned(),
+        );
+    };
+    let endpoint =
+        member.endpoints.first().filter(|_| !member.endpoints.iter().any(|it| is_default(it)))?;
+    let endpoint = shell_quoted(endpoint);
+    Some(if endpoint.contains("https://") {
+        format!(
+            "this host's member listens elsewhere: pass --endpoints {endpoint} with --cacert and a \
+             user's credentials, or run the command on the administrator's workstation\n\
+             `sudo callboard status` checks the cluster from here"
+        )
+    } else {
+        format!("this host's member listens elsewhere: pass --endpoints {endpoint}")
+    })
+}
+
+fn names_cluster(global: &GlobalArgs) -> bool {
+    let is_given = |option| global.given.contains(option);
+    global.context.is_some() || is_given("endpoints") || is_given("discovery-srv")
+}
+
+fn is_default(url: &str) -> bool {
+    matches!(url.strip_prefix("http://"), Some(DEFAULT_ENDPOINT | "localhost:2379"))
 }
 
 async fn responds(global: &GlobalArgs, endpoint: &str) -> bool {

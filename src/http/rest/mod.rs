@@ -129,9 +129,15 @@ async fn handle(
     };
     let mut parsed = match parse_request(&api, &request) {
         Ok(parsed) => parsed,
-        Err(error) => return error.to_response().map_into_boxed_body(),
+        Err(error) => {
+            let response = error.to_response();
+            let status = response.status().as_u16();
+            api.monitoring.metrics.count_kv_request(V2RequestKind::Rejected, status);
+            return response.map_into_boxed_body();
+        }
     };
     let waits = request.method() == Method::GET && (parsed.params.wait || parsed.wants_events);
+    let kind = if waits { V2RequestKind::Watch } else { kind };
     let max_stale = parsed.params.max_stale.map(MaxStale::new);
     caller.context.max_stale.clone_from(&max_stale);
     let (has_tag, is_serializable) = (parsed.params.tag.is_some(), parsed.params.serializable);

@@ -137,6 +137,12 @@ fn server(page: &mut Page, api: &ApiContext) {
         "The number of leader changes seen.",
         load(&raft.leader_changes),
     );
+    page.counter(
+        metric_names::UNPLANNED_LEADER_CHANGES_TOTAL,
+        "Elections that this member has won after the loss of a leader, and leadership transfers \
+         that its disk or its Store has caused.",
+        load(&raft.unplanned_leader_changes),
+    );
     page.gauge(
         metric_names::ETCD_SERVER_PROPOSALS_COMMITTED_TOTAL,
         "The total number of consensus proposals committed.",
@@ -272,6 +278,13 @@ fn certificates(page: &mut Page, api: &ApiContext) {
     let help = "Whether the member's trusted CAs have stopped validating its own certificate.";
     page.family(Gauge, metric_names::TLS_CERTIFICATE_UNTRUSTED, help)
         .by("of", of(|it| it.is_untrusted.load(Ordering::Relaxed).into()));
+    let help = "1 while the member's trusted CAs do not validate its certificate, with the reason.";
+    let mut family = page.family(Gauge, metric_names::TLS_CERTIFICATE_DEFECT, help);
+    for (of, it) in used.clone() {
+        if let Some(defect) = **it.defect.load() {
+            family.sample(&[("of", *of), ("reason", defect.name())], 1);
+        }
+    }
 }
 
 /// Returns the common names and expiry times of the client certificates that expire soon.

@@ -28,7 +28,7 @@ pub fn write(page: &mut Page, published: &PublishedState) {
     page.family(Counter, "etcd_network_peer_sent_bytes_total", help)
         .by("To", each(|peer| load(&peer.sent_bytes)));
     let help = "The total number of bytes received from peers.";
-    page.family(Counter, "etcd_network_peer_received_bytes_total", help)
+    page.family(Counter, metric_names::ETCD_NETWORK_PEER_RECEIVED_BYTES_TOTAL, help)
         .by("From", each(|peer| load(&peer.received_bytes)));
     let help = "The total number of send failures from peers.";
     page.family(Counter, "etcd_network_peer_sent_failures_total", help)

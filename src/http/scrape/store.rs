@@ -102,6 +102,9 @@ pub fn write(page: &mut Page, api: &ApiContext) {
         "The current revision of auth store.",
         state.auth().revision(),
     );
+    let help = "Always 1, with a hash of the key that verifies JWTs, or none for simple tokens.";
+    page.family(Gauge, metric_names::AUTH_TOKEN_KEY_INFO, help)
+        .by("id", [(api.authenticator.token_key_id().unwrap_or("none"), 1)]);
     let is_open = state.auth().enabled() && api.settings.enable_v2;
     let guest = state.auth().roles().get(GUEST).filter(|_| is_open);
     let granted = || guest.iter().flat_map(|role| &role.permissions);

@@ -47,8 +47,8 @@ pub fn verify_certificates(
         match error.defect {
             // The same CA signs the clients' certificates, which are not available here.
             CertificateDefect::Algorithm => return Err(error),
-            CertificateDefect::Invalid => defects.push(error),
             CertificateDefect::UnknownIssuer => {} // clients often have a separate CA
+            _ => defects.push(error),
         }
     }
     Ok(defects)

@@ -14,6 +14,7 @@ use rustls::{
     sign::public_key_to_spki,
 };
 use serde::{Deserialize, Deserializer, Serialize};
+use sha2::{Digest as _, Sha256};
 use x509_parser::{asn1_rs::Any, prelude::*};
 
 use crate::{
@@ -25,6 +26,7 @@ use crate::{
 /// Signs and verifies tokens with the configured keys.
 pub struct Jwt {
     keys: Keys,
+    key_id: String,
     ttl: Duration,
 }
 
@@ -173,7 +175,8 @@ impl Jwt {
         private: Option<&[u8]>,
         ttl: Duration,
     ) -> Result<Jwt, KeyError> {
-        let jwt = Jwt { keys: keys(method, public, private)?, ttl };
+        let (keys, verification_key) = keys(method, public, private)?;
+        let jwt = Jwt { keys, key_id: key_id(method, &verification_key), ttl };
         if jwt.can_sign() {
             // Report an unusable key at startup rather than at the first login.
             let far_future = 1 << 40;
@@ -182,6 +185,11 @@ impl Jwt {
             jwt.verify(&token).ok_or_else(unusable)?;
         }
         Ok(jwt)
+    }
+
+    /// Returns an ID that is equal on members that accept each other's tokens.
+    pub fn key_id(&self) -> &str {
+        &self.key_id
     }
 
     fn can_sign(&self) -> bool {
@@ -273,7 +281,20 @@ fn key_type(method: &str) -> Option<(AlgorithmIdentifier, &'static str)> {
     })
 }
 
-fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, KeyError> {
+/// Derives the ID of a verification key. The metrics publish it, so it is a slow hash, with which
+/// an HMAC secret is no easier to guess than by sending tokens.
+fn key_id(method: &str, key: &[u8]) -> String {
+    let digest = Sha256::new().chain_update(method).chain_update(key).finalize();
+    let [a, b, c, d, ..] = bcrypt::bcrypt(10, *b"callboard jwt id", &digest);
+    format!("{:08x}", u32::from_be_bytes([a, b, c, d]))
+}
+
+/// Returns the keys, and the bytes of the one that verifies tokens.
+fn keys(
+    method: &str,
+    public: Option<&[u8]>,
+    private: Option<&[u8]>,
+) -> Result<(Keys, Vec<u8>), KeyError> {
     let algorithm = match method {
         "HS256" => Some(Algorithm::HS256),
         "HS384" => Some(Algorithm::HS384),
@@ -284,7 +305,9 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
         // The whole file is the secret, whatever its format.
         let secret = private.unwrap_or_default();
         return match (EncodingKey::from_secret(secret), DecodingKey::from_secret(secret)) {
-            (Ok(sign), Ok(verify)) => Ok(library_keys(algorithm, Some(sign), verify)),
+            (Ok(sign), Ok(verify)) => {
+                Ok((library_keys(algorithm, Some(sign), verify), secret.to_vec()))
+            }
             _ => Err(KeyError::NoSecret(method.to_owned())),
         };
     }
@@ -323,7 +346,7 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
         let sign = private.as_ref().map(|key| EncodingKey::from_rsa_der(pkcs1(key)));
         library_keys(algorithm, sign, DecodingKey::from_rsa_der(&verify))
     };
-    Ok(match method {
+    let keys = match method {
         "ES256" => {
             let (sign, verify) = curve(&ECDSA_P256_SHA256_FIXED_SIGNING)?;
             library_keys(Algorithm::ES256, sign, verify)
@@ -346,7 +369,8 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
         "PS256" => rsa(Algorithm::PS256),
         "PS384" => rsa(Algorithm::PS384),
         _ => rsa(Algorithm::PS512),
-    })
+    };
+    Ok((keys, verify))
 }
 
 /// Builds the keys for a method that `jsonwebtoken` supports. Its time checks are disabled, because
@@ -392,6 +416,20 @@ mod tests {
     use super::*;
 
     const TTL: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn the_key_id_depends_only_on_the_method_and_the_verification_key() {
+        let id = |method, public: Option<&str>, private: Option<&str>| {
+            Jwt::new(method, public.map(str::as_bytes), private.map(str::as_bytes), TTL)
+                .unwrap()
+                .key_id
+        };
+        let [(public, private), (other, _)] = [(); 2].map(|()| pair(&PKCS_ED25519));
+        assert_eq!(id("EdDSA", Some(&public), None), id("EdDSA", None, Some(&private)));
+        assert_ne!(id("EdDSA", Some(&public), None), id("EdDSA", Some(&other), None));
+        assert_ne!(id("HS256", None, Some("a")), id("HS256", None, Some("b")));
+        assert_ne!(id("HS256", None, Some("a")), id("HS384", None, Some("a")));
+    }
 
     /// Generates a public and a private key in PEM format.
     fn pair(kind: &'static SignatureAlgorithm) -> (String, String) {

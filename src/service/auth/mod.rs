@@ -137,6 +137,14 @@ pub(super) fn now() -> Instant {
 }
 
 impl Authenticator {
+    /// Returns the ID of the key that verifies JWTs, or `None` for simple tokens.
+    pub fn token_key_id(&self) -> Option<&str> {
+        match &self.tokens {
+            Tokens::Simple { .. } => None,
+            Tokens::Jwt(jwt) => Some(jwt.key_id()),
+        }
+    }
+
     /// Creates an authenticator with a token type and the bcrypt cost for new passwords.
     pub fn new(tokens: Tokens, bcrypt_cost: u32) -> Authenticator {
         Authenticator {

@@ -493,7 +493,7 @@ fn write_format(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
 /// Creates a directory and its missing parents, syncing each level before creating the next. The
 /// deepest existing level is synced too, because an earlier process may have been killed between
 /// creating and syncing it.
-fn ensure_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
+pub(super) fn ensure_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     let mut missing = Vec::new();
     for dir in path.ancestors().take_while(|dir| !dir.as_os_str().is_empty()) {
         if disk.exists(dir)? {

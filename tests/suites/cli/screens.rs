@@ -8,7 +8,7 @@ use std::{
 use serde_json::Value;
 use test_support::server::Server;
 
-use crate::harness::{command, run, start_cluster};
+use crate::harness::{command, output_of, run, start_cluster};
 
 /// Runs a command whose output is JSON. Returns its exit status, too.
 fn json(server: &Server, args: &[&str]) -> (i32, Value) {
@@ -36,6 +36,18 @@ fn a_member_that_fails_is_shown_with_what_to_do() {
     let problem = &diagnosis["problems"][0];
     assert_eq!((status, &problem["check"]), (1, &"member-down".into()), "{diagnosis}");
     assert_eq!(problem["steps"][1]["command"], "callboard member replace n3", "{diagnosis}");
+
+    // The commands do not repeat what a context supplies.
+    assert_eq!(
+        run(&server, &["context", "save", "prod", "--endpoints", &server.endpoint()]).status,
+        0
+    );
+    assert_eq!(run(&server, &["context", "use", "prod"]).status, 0);
+    for (flags, expected) in [(&[][..], ""), (&["--context=prod"], " --context prod")] {
+        let mut doctor = command(&server, &[&["doctor"], flags].concat());
+        let text = output_of(doctor.env_remove("ETCDCTL_ENDPOINTS"), b"").stdout;
+        assert!(text.contains(&format!("$ callboard{expected} member replace n3")), "{text}");
+    }
 }
 
 #[test]
@@ -77,6 +89,7 @@ fn the_load_is_measured_once_in_a_pipe() {
     let requests = load["requests"].as_array().unwrap();
     let put = requests.iter().find(|request| request["request"] == "Put").unwrap();
     assert!(put["per_second"].as_f64().unwrap() > 0.0, "{load}");
+    assert!(load["members"][0]["writes_seconds"].as_f64() > Some(0.0), "{load}");
 }
 
 #[test]

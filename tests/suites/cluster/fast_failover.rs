@@ -6,6 +6,7 @@ use test_support::{
     clock::poll,
     cluster::{SETTLE, value_of},
     process::{Process, free_addr},
+    server::Server,
 };
 
 use crate::fixed_leader::{self, wait_for_metric};
@@ -30,6 +31,31 @@ fn a_killed_leader_is_replaced_without_a_timeout_or_a_failed_write() {
         member.wait_for_log("the leader appears to have exited");
         wait_for_metric(member, "etcd_server_leader_changes_seen_total 2");
     }
+    assert_eq!(sum_of(&members[1..], "callboard_unplanned_leader_changes_total"), 1);
+    members[0].spawn();
+    members[0].wait_ready();
+    assert!(sum_of(&members[..1], "callboard_unplanned_start_time_seconds") > 0);
+}
+
+#[test]
+fn a_planned_restart_counts_only_in_etcds_metric() {
+    let mut members = fixed_leader::start(fixed_leader::prepare(None));
+    assert!(members[0].terminate().success());
+    members[0].spawn();
+    members[0].wait_ready();
+    wait_for_metric(&members[1], "etcd_server_leader_changes_seen_total 2");
+    assert_eq!(sum_of(&members, "callboard_unplanned_leader_changes_total"), 0);
+    assert_eq!(sum_of(&members, "callboard_unplanned_start_time_seconds"), 0);
+}
+
+/// Adds up a metric without labels.
+fn sum_of(members: &[Server], name: &str) -> u64 {
+    let values = members.iter().map(|member| {
+        let page = member.client().get("/metrics").unwrap().text();
+        let value = page.lines().find_map(|line| line.strip_prefix(name)).expect(name);
+        value.trim().parse::<u64>().unwrap()
+    });
+    values.sum()
 }
 
 #[test]

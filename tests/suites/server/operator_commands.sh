@@ -54,7 +54,7 @@ host_from_setup() {
     eventually on_host callboard doctor; has 'Unavailable: permissions of roles'
     exits 0 on_host callboard top --once; has 'n3 .*cannot watch all keys'
     eventually on_host callboard doctor --user "root:$(cat prod/admin/password)"; lacks Unavailable
-    exits 1 on_host callboard get /a --command-timeout 200ms; has 127.0.0.1:2379
+    exits 1 on_host callboard get /a --command-timeout 200ms; has '127.0.0.1:2379.*pass --endpoints https://.*workstation'
     exits 1 on_host callboard status --endpoints 127.0.0.1:2379
     exits 1 as_user callboard status; has 'with sudo'
     exits 1 as_user callboard doctor; has 'with sudo'; lacks restart

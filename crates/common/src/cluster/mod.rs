@@ -433,6 +433,12 @@ impl MemberState {
             .map(|value| value > 0.0)
     }
 
+    /// Whether this member sends to `peer` only on a stream that the peer has opened.
+    pub fn is_reversed_to(&self, peer: &MemberState) -> bool {
+        let id = format!("{:x}", peer.id);
+        self.metrics.labelled(metric_names::PEER_STREAM_REVERSED, "Remote", &id) == Some(1.0)
+    }
+
     /// Whether the member runs Callboard rather than etcd.
     pub fn is_callboard(&self) -> bool {
         self.version.as_ref().is_none_or(|version| version.starts_with("callboard"))

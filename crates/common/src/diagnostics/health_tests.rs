@@ -73,6 +73,11 @@ const METRICS: &[Row<&str>] = &[
     ("mailbox-sizes", ADVICE, r#"callboard_mailbox_capacity{mailbox="store"} 9"#),
     ("failed-proposals", ADVICE, "etcd_server_proposals_failed_total 20"),
     ("leader-changes", VOTER_FAULT, "etcd_server_leader_changes_seen_total 21"),
+    (
+        "leader-changes",
+        [Ignored; 2],
+        "etcd_server_leader_changes_seen_total 21\ncallboard_unplanned_leader_changes_total 3",
+    ),
     ("open-files", FAULT, "process_open_fds 19000"),
     ("open-files", ADVICE, "process_max_fds 1024"),
     ("discarded-versions", ADVICE, "callboard_tracked_discarded_versions_total 3"),
@@ -130,6 +135,10 @@ const EVENTS: &[Row<&str>] = &[
 /// The other causes.
 const CHANGES: &[Row<fn(&mut ClusterState)>] = &[
     ("majority", FAULT, |state| state.members.iter_mut().for_each(stop)),
+    ("token-keys", WARNING, |state| {
+        set_metrics(state, 0, &[r#"callboard_auth_token_key_info{id="a"} 1"#]);
+        set_metrics(state, 1, &[r#"callboard_auth_token_key_info{id="b"} 1"#]);
+    }),
     ("member-down", VOTER_FAULT, lose),
     ("replica", [Ignored, Unhealthy], lose),
     ("advertised-address", VOTER_FAULT, |state| {

@@ -1,11 +1,12 @@
 //! Member checks: liveness, connectivity and agreement.
 
 use super::{
-    Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, connections, count,
-    launcher::Launcher, names, outdated_release, replicas, setup, survivors,
+    Problem, SNAPSHOT_CHECK, Severity, availability::has_explained, certificate_defects,
+    connections, count, launcher::Launcher, names, outdated_release, replicas, setup, survivors,
 };
 use crate::{
-    cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role},
+    cluster::{ClockOffset, ClusterState, MemberState, MetricsDelta, ProbeError, Role},
+    endpoint_failure::EndpointFailureKind,
     metric_names,
 };
 
@@ -69,7 +70,8 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     }
     let problem = Problem::new(Severity::Error, "majority", "the members cannot elect a leader");
     let members: Vec<&MemberState> = state.voters().filter(|member| member.is_up()).collect();
-    if state.members.iter().any(has_explained) {
+    let has_defect = |member| certificate_defects::explains_isolation(state, member);
+    if state.members.iter().any(|member| has_explained(member) || has_defect(member)) {
         return vec![problem.log(members, "-n 20")];
     }
     let problem = problem.because(
@@ -88,7 +90,7 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     }
     let down = state.members.iter().filter(|it| it.role == Role::Down && !it.is_replica());
     let (hidden, down): (Vec<&MemberState>, Vec<&MemberState>) =
-        down.partition(|member| state.is_hidden(member));
+        down.partition(|member| state.is_hidden(member) && !is_silent(state, member));
     let mut problems = Vec::new();
     if !down.is_empty() {
         let verb = if down.len() == 1 { "is" } else { "are" };
@@ -130,6 +132,20 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
+/// Whether a member has let this client time out without a reason, and no peer is known to have
+/// heard from it since. The connections of a frozen member stay open for several seconds.
+fn is_silent(state: &ClusterState, member: &MemberState) -> bool {
+    let id = format!("{:x}", member.id);
+    let mut changes = state.members.iter().filter_map(|other| other.changes.as_ref());
+    let has_heard = |changes: &MetricsDelta| {
+        let name = metric_names::ETCD_NETWORK_PEER_RECEIVED_BYTES_TOTAL;
+        changes.metrics.labelled(name, "From", &id) > Some(0.0)
+    };
+    member.error().is_some_and(|error| error.kind == EndpointFailureKind::NoResponse)
+        && member.unavailable.is_none()
+        && !changes.any(has_heard)
+}
+
 fn change_client_url(problem: Problem, state: &ClusterState, member: &MemberState) -> Problem {
     let example = example_url(client_urls(member), 2379);
     if state.is_from_setup() {
@@ -160,7 +176,8 @@ fn may_wait_for_adoption(state: &ClusterState, down: &[&MemberState]) -> bool {
 /// For a voter this is a warning, so that scripts do not restart the next member too early.
 pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
     // `peer_connections` reports those that no snapshot can reach.
-    let is_reachable = |to: &&MemberState| state.leader().is_none_or(|from| !is_reversed(from, to));
+    let is_reachable =
+        |to: &&MemberState| state.leader().is_none_or(|from| !from.is_reversed_to(to));
     let problems = state.members.iter().filter(is_reachable).filter_map(|member| {
         let message = format!("{} is receiving a snapshot: {}", member.label(), member.snapshot?);
         let (severity, risk) = if member.is_learner {
@@ -271,12 +288,6 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Whether a member sends to another only on a stream that the other has opened.
-fn is_reversed(from: &MemberState, to: &MemberState) -> bool {
-    let id = format!("{:x}", to.id);
-    from.metrics.labelled(metric_names::PEER_STREAM_REVERSED, "Remote", &id) == Some(1.0)
-}
-
 /// Running members should be connected to each other.
 pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     if state.leader().is_none() {
@@ -284,8 +295,13 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     }
     let up = || state.members.iter().filter(|it| it.is_up() && !replicas::is_behind(state, it));
     let mut problems = Vec::new();
-    for member in &state.members {
-        let callers: Vec<_> = up().filter(|from| is_reversed(from, member)).collect();
+    // Neither a frozen member nor a bad certificate is a matter of URLs.
+    let has_other_cause = |member: &MemberState| {
+        is_silent(state, member) || certificate_defects::explains_isolation(state, member)
+    };
+    let up = || up().filter(|member| !has_other_cause(member));
+    for member in state.members.iter().filter(|member| !has_other_cause(member)) {
+        let callers: Vec<_> = up().filter(|from| from.is_reversed_to(member)).collect();
         let name = member.label();
         if !callers.is_empty() {
             let (callers, urls) = (names(&callers), member.peer_urls.join(","));
@@ -491,4 +507,34 @@ fn reasons(members: &[&MemberState]) -> String {
         None => format!("{} (never started)", member.label()),
     });
     texts.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        cluster::Metrics,
+        diagnostics::tests::{IDS, changed, cluster, described, recorded},
+    };
+
+    #[test]
+    fn a_frozen_member_needs_no_other_url() {
+        for (received, is_frozen) in [(None, true), (Some(0), true), (Some(90), false)] {
+            let (mut state, id) = (cluster(&[]), IDS[0]);
+            let reversed = format!("callboard_peer_stream_reversed{{Remote=\"{id:x}\"}} 1");
+            let frozen = &mut state.members[0];
+            (frozen.role, frozen.read, frozen.metrics) = (Role::Down, None, Metrics::default());
+            frozen.endpoints[0].error = Some(ProbeError::Deadline.into());
+            let other = &mut state.members[1];
+            (other.role, other.metrics) = (Role::Leader, changed(&recorded(1), &[&reversed]));
+            other.changes = received.map(|bytes| {
+                let line =
+                    format!("etcd_network_peer_received_bytes_total{{From=\"{id:x}\"}} {bytes}");
+                MetricsDelta { metrics: Metrics::parse(&line), seconds: 1.0 }
+            });
+            let text = described(&state).join("\n");
+            assert_eq!(text.contains("n1 is not responding"), is_frozen, "{text}");
+            assert_eq!(text.to_lowercase().contains("urls"), !is_frozen, "{text}");
+        }
+    }
 }

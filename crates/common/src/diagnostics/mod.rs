@@ -10,6 +10,7 @@ mod adoption;
 mod availability;
 mod backup;
 mod certificate_access;
+mod certificate_defects;
 mod cluster_version;
 mod config_file;
 mod connections;
@@ -158,7 +159,8 @@ const CHECKS: &[Check] = &[
     services::skipped_keys,
     security::certificates,
     security::rejected_certificates,
-    security::untrusted_certificates,
+    certificate_defects::check,
+    security::token_keys,
     security::authentication,
     certificate_access::check,
     security::plain_text,

@@ -1,8 +1,8 @@
 //! Security checks: certificates, authentication and TLS.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{Problem, Severity, count, names, uptime};
+use super::{Problem, Severity, count, launcher::Launcher, names, uptime};
 use crate::{
     cluster::{Certificate, ClusterState, MemberState, format_time, host_of},
     metric_names,
@@ -81,22 +81,33 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
     failed.collect()
 }
 
-/// Existing connections hide a renewal that the other side will reject.
-pub fn untrusted_certificates(state: &ClusterState) -> Vec<Problem> {
-    let is_untrusted = |member: &&MemberState| {
-        member.metrics.value(metric_names::TLS_CERTIFICATE_UNTRUSTED) > Some(0.0)
-    };
-    let problems = state.members.iter().filter(is_untrusted).map(|member| {
-        let message =
-            format!("the trusted CAs of {} no longer validate its certificate", member.label());
-        Problem::new(Severity::Warning, "untrusted-certificate", message)
-            .because(
-                "New connections may fail. Replace the certificate, or trust its CA everywhere. If \
-                 the separate CA is intended, restart the member",
-            )
-            .log([member], "--grep certificate -n 5")
+/// Members must accept each other's tokens. Clients that stay with one member are not affected.
+pub fn token_keys(state: &ClusterState) -> Vec<Problem> {
+    let mut groups: BTreeMap<&str, Vec<&MemberState>> = BTreeMap::new();
+    for member in &state.members {
+        if let Some(id) = member.metrics.info(metric_names::AUTH_TOKEN_KEY_INFO, "id") {
+            groups.entry(id).or_default().push(member);
+        }
+    }
+    if groups.len() < 2 {
+        return Vec::new();
+    }
+    let described = groups.iter().map(|(id, members)| match *id {
+        "none" => format!("no key on {}", names(members)),
+        id => format!("{id} on {}", names(members)),
     });
-    problems.collect()
+    let described = described.collect::<Vec<_>>().join("; ");
+    let message = format!("members have different JWT keys: {described}");
+    let problem = Problem::new(Severity::Warning, "token-keys", message).because(
+        "A token from one member is invalid on the others. Give all members the same sign-method \
+         and key files in auth-token. A member reads them only at startup",
+    );
+    let problem = if state.is_from_setup() {
+        problem.on([], "callboard setup restart  # on the workstation")
+    } else {
+        problem.on_each(groups.into_values().flatten(), |it| Launcher::of([it]).restart())
+    };
+    vec![Problem { affects_health: false, ..problem }]
 }
 
 /// Reports what clients can reach without credentials, or beyond what was granted.
@@ -228,7 +239,10 @@ fn is_public_address(address: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use crate::diagnostics::tests::{cluster, described};
+    use crate::diagnostics::{
+        Severity, find,
+        tests::{changed, cluster, described, recorded},
+    };
 
     #[test]
     fn a_permission_with_an_empty_key_is_an_error() {
@@ -238,6 +252,27 @@ mod tests {
         let expected =
             format!("error: the role old has a permission with an empty key; callboard {repair}");
         assert_eq!(described(&state), [expected]);
+    }
+
+    #[test]
+    fn different_token_keys_are_named() {
+        let key = |id| format!("callboard_auth_token_key_info{{id=\"{id}\"}} 1");
+        for (ids, expected) in [
+            (["a", "a", "a"], ""),
+            (["a", "b", "a"], "a on n1 and n3; b on n2"),
+            (["a", "none", "none"], "a on n1; no key on n2 and n3"),
+        ] {
+            let mut state = cluster(&[]);
+            for (index, member) in state.members.iter_mut().enumerate() {
+                member.metrics = changed(&recorded(index), &[&key(ids[index])]);
+            }
+            let problems = find(&state);
+            let found = problems.first().and_then(|it| it.message.split_once(": "));
+            assert_eq!(found.map_or("", |(_, keys)| keys), expected);
+            assert!(
+                problems.iter().all(|it| it.severity == Severity::Warning && !it.affects_health)
+            );
+        }
     }
 
     #[test]

@@ -14,6 +14,9 @@ const QUOTA_USED_MAX: f64 = 0.8;
 /// The fraction of the store below which the history is not worth compacting.
 const HISTORY_SHARE_MIN: f64 = 0.01;
 
+/// The fraction of the quota below which a member clears its alarm.
+const ALARM_CLEARS_BELOW: f64 = 0.9;
+
 /// The fraction of the store from which the kept versions are named as a cause.
 const TRACKED_SHARE_MIN: f64 = 0.1;
 
@@ -80,9 +83,11 @@ fn no_space(state: &ClusterState) -> Problem {
         && fraction >= QUOTA_USED_MAX.max(used.unwrap_or(0.0))
     {
         let cause = format!("the data fills the {} of memory of {name}", format_size(memory));
+        let excess = 1.0 - ALARM_CLEARS_BELOW / fraction;
+        let remedy = space_remedy(state, excess);
         let problem = problem(cause)
-            .because("Delete keys and then compact, or restart that member with more memory");
-        return free_space(problem, state);
+            .because(format!("{remedy}. Alternatively, restart that member with more memory"));
+        return free_space(problem, state, excess);
     }
     if let Some(percent) = used.filter(|used| *used < QUOTA_USED_MAX).map(|used| used * 100.0) {
         let cause =
@@ -94,13 +99,28 @@ fn no_space(state: &ClusterState) -> Problem {
              lacks memory instead, even one that is down, the log says `memory is full`",
         );
     }
-    let remedy = if has_history(state) {
-        "Compact the history. If that does not free enough space, delete keys and compact again"
-    } else {
-        "The history is too small to matter. Delete keys and then compact, or raise the quota"
-    };
-    let problem = problem(format!("the storage quota{quota} is exceeded")).because(remedy);
-    free_space(problem, state)
+    let excess = 1.0 - ALARM_CLEARS_BELOW / used.unwrap_or(1.0);
+    let remedy = space_remedy(state, excess);
+    let problem = problem(format!("the storage quota{quota} is exceeded"))
+        .because(format!("{remedy}. Alternatively, raise the quota"));
+    free_space(problem, state, excess)
+}
+
+/// Says how to free the fraction `excess` of the store.
+fn space_remedy(state: &ClusterState, excess: f64) -> String {
+    match share_of_store(state, metric_names::MVCC_HISTORY_BYTES) {
+        None => "Compact the history. If that does not free enough space, delete keys and compact \
+                 again"
+            .to_owned(),
+        Some(share) if is_history_enough(state, excess) => {
+            format!("Compact the history, which is {:.0}% of the data", share * 100.0)
+        }
+        Some(share) => format!(
+            "The history is only {:.0}% of the data, so compacting it is not enough. Delete keys, \
+             and then compact up to the new revision",
+            share * 100.0
+        ),
+    }
 }
 
 /// Returns the name, the memory and the used fraction of the voter that limits a member's writes.
@@ -132,7 +152,7 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
     let problem = Problem::new(Severity::Warning, "quota", message).because(
         "Writes are rejected once the quota is exceeded. Free space, or raise the quota on all members",
     );
-    let problem = free_space(problem, state);
+    let problem = free_space(problem, state, 1.0 - QUOTA_USED_MAX / used);
     vec![problem.setting(&state.members, "quota-backend-bytes", quota * 2)]
 }
 
@@ -219,9 +239,10 @@ pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
     )]
 }
 
-/// Whether a compaction may free a noticeable share of the store. etcd does not report that.
-fn has_history(state: &ClusterState) -> bool {
-    share_of_store(state, metric_names::MVCC_HISTORY_BYTES).is_none_or(|it| it >= HISTORY_SHARE_MIN)
+/// Whether a compaction may free the fraction `excess` of the store. etcd does not report that.
+fn is_history_enough(state: &ClusterState, excess: f64) -> bool {
+    let share = share_of_store(state, metric_names::MVCC_HISTORY_BYTES);
+    share.is_none_or(|share| share >= excess.max(HISTORY_SHARE_MIN))
 }
 
 /// Returns the largest fraction of a member's store that a metric in bytes accounts for.
@@ -233,20 +254,23 @@ fn share_of_store(state: &ClusterState, metric: &str) -> Option<f64> {
     state.members.iter().filter_map(share).reduce(f64::max)
 }
 
-/// Adds the commands that reclaim space from history and, for etcd, from deleted data, or else the
-/// one that shows which keys use it.
-fn free_space(mut problem: Problem, state: &ClusterState) -> Problem {
-    if let Some(share @ TRACKED_SHARE_MIN..) = share_of_store(state, metric_names::TRACKED_BYTES) {
+/// Adds the commands that free the fraction `excess` of the store. The first is one that can free
+/// enough: a compaction, a limit for the tracked versions, or the search for keys to delete.
+fn free_space(mut problem: Problem, state: &ClusterState, excess: f64) -> Problem {
+    if !is_history_enough(state, excess) {
+        let tracked = share_of_store(state, metric_names::TRACKED_BYTES).unwrap_or_default();
+        if tracked < TRACKED_SHARE_MIN {
+            return problem.client("usage --sort size");
+        }
         problem.explanation = format!(
             "{}. The versions of tracked keys are {:.0}% of the data, and outlast deletions and \
              compactions; `track --max-bytes` limits them",
             problem.explanation,
-            share * 100.0
+            tracked * 100.0
         );
-        problem = problem.client("track");
-    }
-    if !has_history(state) {
-        return problem.client("usage --sort size");
+        let mut steps = ["track", "usage --sort size"];
+        steps.rotate_left(usize::from(tracked < excess));
+        return steps.into_iter().fold(problem, Problem::client);
     }
     let problem = problem.client(format!("compaction {}", state.revision));
     if state.members.iter().all(MemberState::is_callboard) {
@@ -276,7 +300,7 @@ pub fn compaction(state: &ClusterState) -> Vec<Problem> {
         .because("Every revision uses space until it is compacted. Enable automatic compaction")
         .setting(members.iter().copied(), "auto-compaction-mode", "revision")
         .setting(members, "auto-compaction-retention", REVISIONS_MAX);
-    vec![free_space(problem, state)]
+    vec![free_space(problem, state, 0.0)]
 }
 
 /// A member cannot persist writes while its disk is full.
@@ -414,4 +438,33 @@ pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
          Check what else uses the disk, or put the WAL on a dedicated disk (wal-dir)"
     ));
     vec![problem.on(members, "iostat -x 1 3")]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnostics::tests::{IDS, cluster, described};
+
+    #[test]
+    fn the_first_step_frees_enough() {
+        for (history, tracked, step) in [
+            (1, 0, "usage --sort size"),
+            (50, 0, "usage --sort size"),
+            (450, 0, "compaction 401"),
+            (450, 200, "compaction 401"),
+            (50, 200, "track"),
+        ] {
+            let mut state = cluster(&[]);
+            state.alarms.push(Alarm { member: IDS[1], kind: "NOSPACE".to_owned() });
+            for member in &mut state.members {
+                member.db_size = member.quota;
+                member.metrics = Metrics::parse(&format!(
+                    "callboard_mvcc_history_bytes {history}\ncallboard_tracked_bytes {tracked}\n\
+                     etcd_mvcc_db_total_size_in_bytes 1000"
+                ));
+            }
+            let problem = &described(&state)[0];
+            assert!(problem.contains(&format!("exceeded; callboard {step};")), "{problem}");
+        }
+    }
 }

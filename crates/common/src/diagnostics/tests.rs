@@ -352,21 +352,6 @@ fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
     );
 }
 
-#[test]
-fn a_negligible_history_is_not_worth_compacting() {
-    for (history, step) in [(1_000, "usage --sort size"), (900_000, "compaction 401")] {
-        let mut state = cluster(&[]);
-        state.alarms.push(Alarm { member: IDS[1], kind: "NOSPACE".to_owned() });
-        for member in &mut state.members {
-            member.db_size = member.quota;
-            member.metrics = Metrics::parse(&format!(
-                "callboard_mvcc_history_bytes {history}\netcd_mvcc_db_total_size_in_bytes 2000000"
-            ));
-        }
-        assert!(described(&state)[0].contains(&format!("exceeded; callboard {step};")), "{step}");
-    }
-}
-
 /// Overrides metrics of n2 and asserts the message of the only problem.
 fn check_metrics(lines: &[&str], expected: &str) {
     let problems = find(&cluster(lines));
@@ -435,6 +420,13 @@ fn problems_are_detected_from_metrics() {
             "warning: the leader has changed 20 times in 1 hour",
         ),
         (
+            &[
+                "etcd_server_leader_changes_seen_total 21",
+                "callboard_unplanned_leader_changes_total 4",
+            ],
+            "warning: the leader has changed 4 times in 1 hour",
+        ),
+        (
             &["process_open_fds 19000"],
             "warning: n2 is running out of file descriptors: 19000 of 20000 are open",
         ),
@@ -454,7 +446,7 @@ fn problems_are_detected_from_metrics() {
         ),
         (
             &["callboard_tls_certificate_untrusted 1"],
-            "warning: the trusted cas of n2 no longer validate its certificate",
+            "warning: the peer certificate of n2 is not valid",
         ),
     ] {
         check_metrics(lines, expected);

@@ -16,8 +16,8 @@ use tracing::{info, warn};
 use x509_parser::prelude::*;
 
 use super::{
-    FileSetting, OpenConnections, Purpose, TlsConfig, TlsError, check_own_certificate,
-    client_config,
+    CertificateDefect, FileSetting, OpenConnections, Purpose, TlsConfig, TlsError,
+    check_own_certificate, client_config,
     expiry::{DAY_SECONDS, Lifetime, SETUP_MEMBER_PREFIX},
     files, identity_of,
     retirement::TrustedCas,
@@ -71,6 +71,9 @@ pub struct CertificateMetrics {
     pub has_reload_failed: AtomicBool,
     /// Whether the trusted CAs validated an earlier certificate, but do not validate this one.
     pub is_untrusted: AtomicBool,
+    /// Why the trusted CAs do not validate the certificate. That is harmless if the other side has
+    /// other CAs, or does not verify it.
+    pub defect: ArcSwap<Option<CertificateDefect>>,
     /// When the certificate or its CA expires, in Unix seconds; 0 without a certificate.
     pub not_after: AtomicI64,
     /// When warnings about the expiry begin, in Unix seconds.
@@ -158,10 +161,18 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
     pub fn reload_if_changed(&self) {
         let mut last_load = self.last_load.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = Some(stamps::<S>(&self.settings));
-        if last_load.stamps != stamps {
+        if last_load.stamps != stamps || self.has_become_valid() {
             last_load.stamps = stamps;
             self.load(&mut last_load);
         }
+    }
+
+    /// Returns whether the validity period of the certificate has begun since it was loaded.
+    fn has_become_valid(&self) -> bool {
+        let is_early = |defect| defect == Some(CertificateDefect::NotYetValid);
+        let check = || check_own_certificate(&self.settings, S::PURPOSE);
+        is_early(**self.metrics.defect.load())
+            && check().is_some_and(|result| !is_early(result.err().map(|error| error.defect)))
     }
 
     /// Reloads the files unconditionally. Blocks on file I/O.
@@ -235,6 +246,7 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
     /// removal of a CA must take effect, and the other side may trust more CAs.
     fn update_trust(&self) {
         let Some(result) = check_own_certificate(&self.settings, S::PURPOSE) else { return };
+        self.metrics.defect.store(Arc::new(result.as_ref().err().map(|error| error.defect)));
         let has_been_trusted = self.has_been_trusted.fetch_or(result.is_ok(), Ordering::Relaxed);
         let error = result.err().filter(|_| has_been_trusted);
         self.metrics.is_untrusted.store(error.is_some(), Ordering::Relaxed);

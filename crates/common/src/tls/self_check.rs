@@ -24,8 +24,36 @@ pub enum CertificateDefect {
     UnknownIssuer,
     /// A trusted CA has signed it with an unsupported algorithm, such as SHA-1.
     Algorithm,
+    /// Its extended key usage lacks `serverAuth` or `clientAuth`.
+    KeyUsage,
+    Expired,
+    NotYetValid,
+    /// Its issuer has the name of a trusted CA, but another key.
+    Signature,
     /// It is invalid for another reason.
     Invalid,
+}
+
+impl CertificateDefect {
+    const NAMES: [(CertificateDefect, &str); 7] = [
+        (Self::UnknownIssuer, "unknown_issuer"),
+        (Self::Algorithm, "algorithm"),
+        (Self::KeyUsage, "key_usage"),
+        (Self::Expired, "expired"),
+        (Self::NotYetValid, "not_yet_valid"),
+        (Self::Signature, "signature"),
+        (Self::Invalid, "invalid"),
+    ];
+
+    /// Returns the label value in the metrics.
+    pub fn name(self) -> &'static str {
+        Self::NAMES.iter().find(|(defect, _)| *defect == self).map_or_default(|(_, name)| *name)
+    }
+
+    /// Parses a label value. One of a later release counts as [`Self::Invalid`].
+    pub fn from_name(name: &str) -> CertificateDefect {
+        Self::NAMES.iter().find(|(_, it)| *it == name).map_or(Self::Invalid, |(defect, _)| *defect)
+    }
 }
 
 /// Verifies the chain in `cert_file` against `ca_file`. Returns `None` unless both can be read.
@@ -52,6 +80,10 @@ pub fn check_own_certificate(
             | ChainError::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
                 CertificateDefect::Algorithm
             }
+            ChainError::RequiredEkuNotFoundContext(_) => CertificateDefect::KeyUsage,
+            ChainError::CertExpired { .. } => CertificateDefect::Expired,
+            ChainError::CertNotValidYet { .. } => CertificateDefect::NotYetValid,
+            ChainError::InvalidSignatureForPublicKey => CertificateDefect::Signature,
             _ => CertificateDefect::Invalid,
         },
     }))

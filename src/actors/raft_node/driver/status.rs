@@ -27,7 +27,13 @@ impl RaftDriver {
             tracing::warn!(term = %self.engine.term(), "lost leader");
             return Some(FreshnessInput::LeaderLost);
         };
-        status.leader_changes.fetch_add(1, Ordering::Relaxed);
+        // The first leader is part of the startup.
+        let has_had_leader = status.leader_changes.fetch_add(1, Ordering::Relaxed) > 0;
+        if has_had_leader && self.engine.is_term_unplanned() {
+            let term = now.term.0;
+            let is_new = status.last_unplanned_term.swap(term, Ordering::Relaxed) != term;
+            status.unplanned_leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
+        }
         status.leader_since.store(output.wall_clock().0, Ordering::Relaxed);
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
         Some(FreshnessInput::LeaderFound)

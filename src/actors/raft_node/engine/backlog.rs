@@ -8,9 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{
-    super::proposals::is_refresh, Notice, ProposeError, RaftEffect, RaftEngine, RaftInput,
-};
+use super::{super::proposals::is_refresh, Notice, ProposeError, RaftEngine, RaftInput};
 use crate::{
     types::{Index, MemberId},
     wire::heartbeat::applied_index,
@@ -221,8 +219,7 @@ impl RaftEngine {
         let ticks_min = (AHEAD_TIMEOUTS * timeout).max(*common_ticks);
         if let Some(to) = successor.filter(|_| *ahead_ticks >= ticks_min) {
             (*common_ticks, *ahead_ticks) = (0, 0);
-            self.effects.push(RaftEffect::Notice(Notice::StoreStalled { to }));
-            self.transfer(Some(to));
+            self.transfer_after_fault(to, Notice::StoreStalled { to });
         }
     }
 }

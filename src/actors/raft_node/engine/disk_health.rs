@@ -121,8 +121,7 @@ impl RaftEngine {
             && self.node.transferee().is_none()
         {
             self.disk.stepped_aside_at = Some(self.now);
-            self.effects.push(RaftEffect::Notice(Notice::SteppingAside { to, fault }));
-            self.transfer(Some(to));
+            self.transfer_after_fault(to, Notice::SteppingAside { to, fault });
         }
     }
 

@@ -11,7 +11,7 @@ use raft::{
     eraftpb::{Message, MessageType},
 };
 
-use super::{super::raft_core::LogEnd, RaftEffect, RaftEngine};
+use super::{super::raft_core::LogEnd, Notice, RaftEffect, RaftEngine};
 use crate::{
     types::{Index, MemberId, Term},
     wire::check::DropReason,
@@ -39,6 +39,8 @@ pub(super) struct ElectionLimits {
     awaits_votes_until: u64,
     /// The term and the first tick of the last campaign that a leader has requested.
     transfer_campaign: Option<(Term, u64)>,
+    /// The last term in which this member has tried to transfer leadership because of a fault.
+    fault_transfer: Option<Term>,
 }
 
 impl ElectionLimits {
@@ -221,6 +223,22 @@ impl RaftEngine {
         self.elections.limits.transfer_campaign.is_some_and(is_current)
             && self.node.role() == StateRole::Candidate
             && self.membership.voters().count() == 2
+    }
+
+    /// Transfers leadership because this member's disk or Store has a fault.
+    pub(super) fn transfer_after_fault(&mut self, to: MemberId, notice: Notice) {
+        self.elections.limits.fault_transfer = Some(self.term());
+        self.effects.push(RaftEffect::Notice(notice));
+        self.transfer(Some(to));
+    }
+
+    /// Returns whether this member knows that the current term began with a failure: it has won
+    /// an election that no leader requested, or its own fault has ended the previous term.
+    pub fn is_term_unplanned(&self) -> bool {
+        let ElectionLimits { transfer_campaign, fault_transfer, .. } = self.elections.limits;
+        let is_successor = transfer_campaign.is_some_and(|(term, _)| term == self.term());
+        (self.is_leader() && !is_successor)
+            || fault_transfer.is_some_and(|term| term.0 + 1 == self.term().0)
     }
 
     /// Ticks the crate. If that would start a campaign that is not allowed, resets the election

@@ -149,8 +149,13 @@ async fn metrics_are_in_the_prometheus_text_format() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
     client.request("PUT", "/v2/keys/a", "value=1").await;
+    client.request("GET", "/kv/a?wait&since=1", "").await;
+    client.request("GET", "/kv/a?since=never", "").await;
     let page = client.request("GET", "/metrics", "").await.body;
     for line in [
+        r#"callboard_http_kv_requests_total{code="2xx",kind="watch"} 1"#,
+        r#"callboard_http_kv_requests_total{code="2xx",kind="read"} 0"#,
+        r#"callboard_http_errors_total{api="kv",status="400"} 1"#,
         "etcd_server_has_leader 1",
         r#"etcd_server_id{server_id="a"} 1"#,
         "etcd_debugging_mvcc_keys_total 1",

@@ -260,6 +260,10 @@ fn a_bad_renewal_is_reported_until_it_is_corrected() {
     TestCa::new("another").sign(&dir, "n0", VALID);
     wait_for("certificate_untrusted", 1);
     fixture.cluster[0].wait_for_log("the issuer is not trusted");
+    let usages = &[rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    fixture.authority.sign(&dir, "n0", certs::CertificateSpec { usages, ..VALID });
+    let defect = r#"callboard_tls_certificate_defect{of="peer-calls",reason="key_usage"}"#;
+    poll(SETTLE, || fixture.metric(0, defect)).expect(defect);
     certs::write_file(&dir, "n0.crt", "truncated");
     wait_for("last_reload_failed", 1);
     fixture.authority.sign(&dir, "n0", VALID);

@@ -26,6 +26,8 @@ const MEMBERS: &[Column] = &[
     column("Pending", "pending", Unit::Count),
     column("Memory", "memory_bytes", Unit::Bytes),
     column("CPU", "cpu", Unit::Share),
+    column("Reads", "reads_seconds", Unit::Seconds),
+    column("Writes", "writes_seconds", Unit::Seconds),
 ];
 
 const REQUESTS: &[Column] = &[
@@ -91,18 +93,31 @@ pub fn members(state: &ClusterState) -> MetricsTable {
             now(metric_names::ETCD_SERVER_PROPOSALS_PENDING),
             now(metric_names::PROCESS_RESIDENT_MEMORY_BYTES),
             rate(&[metric_names::PROCESS_CPU_SECONDS_TOTAL]).into(),
+            latency(member, "reads").into(),
+            latency(member, "writes").into(),
         ]
     });
     let missing = state.members.iter().filter_map(|member| {
         Some(format!("no metrics from {}: {}", member.label(), member.metrics_error.as_ref()?))
     });
     let missing = missing.collect::<Vec<_>>();
-    let note = if missing.is_empty() {
-        "disk and peer latencies are p99".to_owned()
-    } else {
-        missing.join("; ")
-    };
+    let note = if missing.is_empty() { "latencies are p99".to_owned() } else { missing.join("; ") };
     MetricsTable { name: "members", title: "Members", note, columns: MEMBERS, rows: rows.collect() }
+}
+
+/// Returns the latency of the requests of a class that a member has completed during the measurement.
+fn latency(member: &MemberState, class: &str) -> Option<f64> {
+    let metrics = &member.changes.as_ref()?.metrics;
+    metrics.quantile(metric_names::REQUEST_SECONDS, Some(("class", class)), QUANTILE, 1.0)
+}
+
+/// Returns whether a member has pending writes, but has completed none during the measurement.
+pub fn has_unmeasured_writes(state: &ClusterState) -> bool {
+    state.members.iter().any(|member| {
+        let in_flight =
+            member.metrics.labelled(metric_names::REQUESTS_UNDER_WAY, "class", "writes");
+        in_flight > Some(0.0) && member.changes.is_some() && latency(member, "writes").is_none()
+    })
 }
 
 /// Returns request counts by type, omitting types with no requests.

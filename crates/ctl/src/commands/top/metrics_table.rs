@@ -14,7 +14,7 @@ pub struct MetricsTable {
     pub title: &'static str,
     /// A note on how to interpret the numbers. May be empty.
     pub note: String,
-    /// The columns, at most one per digit key.
+    /// The columns. The first nine have a digit key.
     pub columns: &'static [Column],
     pub rows: Vec<Vec<Value>>,
 }

@@ -43,6 +43,9 @@ use crate::{
 /// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The longest measurement of `--once`, in intervals.
+const INTERVALS_MAX: u32 = 5;
+
 /// The number of samples between refreshes of the member list.
 const LIST_INTERVAL: u32 = 10;
 
@@ -59,7 +62,7 @@ const JSON_FIELDS: &str = "\
 JSON fields (durations are p99; null means no measurement):
   members[]      name, role, requests_per_second, changes_per_second, disk_seconds (WAL fsync),
                  peers_seconds (round trip to peers), pending (proposals), memory_bytes,
-                 cpu (1 is one core)
+                 cpu (1 is one core), reads_seconds (linearizable reads), writes_seconds
   problems[]     message: load that is being rejected, and the remedy
   requests[]     request, per_second, failed_per_second
   folders[]      folder, changes_per_second, bytes_per_second
@@ -76,7 +79,7 @@ JSON fields (durations are p99; null means no measurement):
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{JSON_FIELDS}\n\n{EXAMPLES}"))]
 pub struct TopArgs {
-    /// Sample for one second, print the result and exit. The default when output is piped
+    /// Sample for one second, or until a slow write ends, print the result and exit. The default when output is piped
     #[arg(long)]
     once: bool,
     /// Do not watch the keyspace to find the busiest folders
@@ -109,17 +112,25 @@ async fn measure_once(
 ) -> Result<(), CommandError> {
     let first = read_metrics(&state, metrics, INTERVAL).await;
     folders.since = Instant::now();
-    let pause = sleep(INTERVAL);
-    tokio::pin!(pause);
-    loop {
-        tokio::select! {
-            () = &mut pause => break,
-            () = folders.receive() => {}
+    let mut intervals = 0;
+    let second = loop {
+        let pause = sleep(INTERVAL);
+        tokio::pin!(pause);
+        loop {
+            tokio::select! {
+                () = &mut pause => break,
+                () = folders.receive() => {}
+            }
         }
-    }
+        let mut second = read_metrics(&state, metrics, INTERVAL).await;
+        second.compare(&first);
+        intervals += 1;
+        // A write that takes longer than the interval would have no latency.
+        if intervals == INTERVALS_MAX || !load::has_unmeasured_writes(&second) {
+            break second;
+        }
+    };
     let folders = folders.table();
-    let mut second = read_metrics(&state, metrics, INTERVAL).await;
-    second.compare(&first);
     let activity = activity::fetch(&ActivityClient::new(context).await?).await;
     let mut tables = tables(&second, folders, &activity);
     for table in &mut tables {

@@ -21,6 +21,7 @@ Members
   Requests/s  gRPC, v2 and /kv          Changes/s  keys changed in the cluster
   Disk        WAL fsync latency         Peers      round-trip time to peers
   Pending     unapplied proposals       CPU        100% is one core
+  Reads       linearizable reads        Writes     until they are applied
   Latencies are p99. Disk should stay below 10 ms.
 
 Overload      load that is being rejected, and the remedy. Hidden if there is none
@@ -205,7 +206,8 @@ impl Screen {
             |column: usize| formatted.rows.iter().map(move |row| row[column].chars().count());
         let sized = |has_numbers: bool| -> (Vec<String>, Vec<u16>) {
             let columns = (0..).zip(table.columns).map(|(column, Column { heading, unit, .. })| {
-                let number = if has_numbers { format!("{} ", column + 1) } else { String::new() };
+                let has_key = has_numbers && column < 9;
+                let number = if has_key { format!("{} ", column + 1) } else { String::new() };
                 let arrow = match order {
                     Order { column: sorted, .. } if sorted != column => "",
                     Order { is_descending: true, .. } => "↓",
@@ -230,6 +232,12 @@ impl Screen {
         };
         if !fits(&widths, SPACING) {
             (headings, widths) = sized(false);
+        }
+        // The members' table is too wide for 80 columns, and the latencies say more than this one.
+        if let Some(pending) = table.columns.iter().position(|column| column.field == "pending")
+            && !fits(&widths, 1)
+        {
+            widths[pending] = 0;
         }
         let spacing = if fits(&widths, SPACING) { SPACING } else { 1 };
         let alignment = |column: usize| match table.columns[column].unit {
@@ -334,6 +342,20 @@ mod tests {
         press(&mut screen, "?");
         assert!(shown(&screen, 100, 30)[0].contains("Help"));
         assert_eq!(press(&mut screen, "?q"), [Action::Draw, Action::End]);
+    }
+
+    #[test]
+    fn the_members_fit_in_80_columns() {
+        let mut members = super::super::load::members(&<_>::default());
+        let value = |column: &Column| match column.unit {
+            Unit::Text => "follower".into(),
+            _ => Value::Number(0.123),
+        };
+        members.rows = vec![members.columns.iter().map(value).collect()];
+        members.rows[0][0] = "n1".into();
+        let lines = shown(&Screen::new(vec![members], false), 80, 9);
+        assert!(lines[1].starts_with("Member↑ Role     Requests/s Changes/s"), "{lines:?}");
+        assert!(lines[2].ends_with("12 % 123 ms 123 ms"), "{lines:?}");
     }
 
     #[test]
