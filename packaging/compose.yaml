@@ -15,6 +15,8 @@ x-member: &member
 x-environment: &environment
   ETCD_DATA_DIR: /var/lib/etcd
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
+  # A web page could otherwise reach the published ports through DNS rebinding.
+  ETCD_HOST_WHITELIST: localhost,127.0.0.1,n1,n2,n3
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   ETCD_WAIT_FOR_ALL_FOUNDERS: "true" # two empty volumes never start a second cluster

@@ -14,27 +14,44 @@ use crate::config::{Config, Url};
 pub const NOT_ALLOWED: &str = "the host name of this request is not one that this server goes by: \
     add it to the option host-whitelist";
 
+/// The domains in which no public web page can have its name.
+const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "internal", "svc", "cluster.local"];
+
 /// The host names that a listener accepts.
 #[derive(Clone, Debug)]
 pub enum HostPolicy {
     Any,
     /// The names in `host-whitelist`.
     Listed(Vec<String>),
-    /// IP addresses, `localhost` and the server's own names, for a listener that relies on being
+    /// IP addresses, private names and the server's own names, for a listener that relies on being
     /// reachable only from its own host.
     Local(Vec<String>),
 }
 
 impl HostPolicy {
-    /// Returns the policy of a listener. `plain_address` is its address if it accepts TCP connections
-    /// without TLS.
-    pub fn new(config: &Config, plain_address: Option<SocketAddr>) -> HostPolicy {
+    /// Returns the policy of a member's listener. `plain_address` is its address if it accepts TCP
+    /// connections without TLS.
+    ///
+    /// In a container, a member listens on all addresses even if its port is published only on the
+    /// host's loopback address. Only the advertised URLs then show that the member is local.
+    pub fn for_member(config: &Config, plain_address: Option<SocketAddr>) -> HostPolicy {
+        let is_local = plain_address
+            .is_some_and(|address| is_loopback(address.ip()) || advertises_only_loopback(config));
+        HostPolicy::new(config, is_local)
+    }
+
+    /// Like [`HostPolicy::for_member`], for the proxy, which advertises no URLs.
+    pub fn for_proxy(config: &Config, plain_address: Option<SocketAddr>) -> HostPolicy {
+        HostPolicy::new(config, plain_address.is_some_and(|address| is_loopback(address.ip())))
+    }
+
+    fn new(config: &Config, is_local: bool) -> HostPolicy {
         let listed = &config.host_whitelist;
         if listed.iter().any(|name| name == "*") {
             HostPolicy::Any
         } else if !listed.is_empty() {
             HostPolicy::Listed(listed.clone())
-        } else if plain_address.is_some_and(|address| address.ip().to_canonical().is_loopback()) {
+        } else if is_local {
             HostPolicy::Local(own_names(config))
         } else {
             HostPolicy::Any
@@ -51,7 +68,7 @@ impl HostPolicy {
                 let host = host_of(head);
                 host.is_empty() // browsers always name a host
                     || host.parse::<IpAddr>().is_ok()
-                    || is_localhost(host)
+                    || is_private_name(host)
                     || is_among(host, names)
                     || is_health_route(head.uri.path())
                     || needs_credentials()
@@ -60,9 +77,26 @@ impl HostPolicy {
     }
 }
 
+fn is_loopback(address: IpAddr) -> bool {
+    address.to_canonical().is_loopback()
+}
+
+fn advertised_urls(config: &Config) -> impl Iterator<Item = &Url> {
+    config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls)
+}
+
+/// Whether no advertised URL, for clients or for peers, can be reached from another host.
+fn advertises_only_loopback(config: &Config) -> bool {
+    advertised_urls(config).all(|url| {
+        url.scheme().is_unix()
+            || url.host().parse().is_ok_and(is_loopback)
+            || is_in_domain(url.host(), "localhost")
+    })
+}
+
 /// Returns the member's name, and the names of its host.
 fn own_names(config: &Config) -> Vec<String> {
-    let urls = config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls);
+    let urls = advertised_urls(config);
     let node_name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     urls.map(Url::host).chain([&config.name[..], &node_name]).map(str::to_owned).collect()
 }
@@ -85,10 +119,17 @@ fn is_among(host: &str, names: &[String]) -> bool {
     names.iter().any(|name| name.trim_end_matches('.').eq_ignore_ascii_case(host))
 }
 
-/// Whether a name is `localhost` or below it. Browsers do not look those up in DNS (RFC 6761).
-fn is_localhost(host: &str) -> bool {
-    let top_level = host.trim_end_matches('.').rsplit('.').next();
-    top_level.is_some_and(|label| label.eq_ignore_ascii_case("localhost"))
+/// Whether no public web page can have a name. That holds for a single label, such as the name of
+/// a container or of an upstream in nginx, and for [`PRIVATE_DOMAINS`].
+fn is_private_name(host: &str) -> bool {
+    host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+        || PRIVATE_DOMAINS.iter().any(|domain| is_in_domain(host, domain))
+}
+
+/// Whether a name is `domain`, which must be lowercase, or below it.
+fn is_in_domain(host: &str, domain: &str) -> bool {
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// Whether a path is one that load balancers and monitoring check, under any name. None has keys.
@@ -117,7 +158,7 @@ mod tests {
             advertise_client_urls: Url::parse_list("http://db.example:2379").unwrap(),
             ..Config::default()
         };
-        HostPolicy::new(&config, plain_address.map(|address| address.parse().unwrap()))
+        HostPolicy::for_member(&config, plain_address.map(|address| address.parse().unwrap()))
     }
 
     #[test]
@@ -129,6 +170,8 @@ mod tests {
             ("[::1]:2379", true),
             ("[::1]", true),
             ("127.0.0.1", false),
+            ("etcd", false),
+            ("db.internal", false),
             ("evil.example:2379", false),
             ("localhost.evil.example", false),
             ("", false),
@@ -148,6 +191,11 @@ mod tests {
             ("[::1]:2379", "/kv/a", true),
             ("LOCALHOST.:2379", "/kv/a", true),
             ("app.localhost", "/kv/a", true),
+            ("etcd", "/kv/a", true),
+            ("etcd_pool-1:2379", "/kv/a", true),
+            ("host.docker.INTERNAL:2379", "/kv/a", true),
+            ("etcd.default.svc", "/kv/a", true),
+            ("etcd.default.svc.cluster.local.", "/kv/a", true),
             ("DB.example.", "/kv/a", true),
             ("", "/kv/a", true),
             ("evil.example", "/readyz/non_learner", true),
@@ -156,7 +204,11 @@ mod tests {
             ("evil.example", "/kv/health", false),
             ("127.0.0.1.evil.example", "/kv/a", false),
             ("localhost.evil.example", "/kv/a", false),
-            ("evillocalhost", "/kv/a", false),
+            ("www.evillocalhost", "/kv/a", false),
+            ("db.internal.evil.example", "/kv/a", false),
+            ("evilcluster.local", "/kv/a", false),
+            ("example.", "/kv/a", false),
+            ("evil\u{3002}example", "/kv/a", false),
         ] {
             let head = request(host, path);
             assert_eq!(local.allows(&head, || false), expected, "{host} {path}");
@@ -164,6 +216,31 @@ mod tests {
             for address in [None, Some("0.0.0.0:1"), Some("10.0.0.1:1")] {
                 assert!(policy(&[], address).allows(&head, || false), "{host} {address:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_member_that_advertises_only_loopback_addresses_checks_every_plain_listener() {
+        let foreign = request("evil.example", "/kv/a");
+        let address = Some("0.0.0.0:1".parse().unwrap());
+        for (clients, peers, is_checked) in [
+            ("http://localhost:1", "http://localhost:2", true),
+            ("http://127.0.0.2:1,http://[::1]:1,unix:///run/c.sock", "http://a.localhost:2", true),
+            ("http://localhost:1,http://10.0.0.1:1", "http://localhost:2", false),
+            ("http://0.0.0.0:1", "http://localhost:2", false),
+            ("http://etcd:1", "http://localhost:2", false),
+            ("http://localhost:1", "http://10.0.0.1:2", false),
+        ] {
+            let config = Config {
+                advertise_client_urls: Url::parse_list(clients).unwrap(),
+                initial_advertise_peer_urls: Url::parse_list(peers).unwrap(),
+                ..Config::default()
+            };
+            let member = HostPolicy::for_member(&config, address);
+            assert_eq!(member.allows(&foreign, || false), !is_checked, "{clients} {peers}");
+            assert!(member.allows(&foreign, || true), "with authentication");
+            assert!(HostPolicy::for_member(&config, None).allows(&foreign, || false), "with TLS");
+            assert!(HostPolicy::for_proxy(&config, address).allows(&foreign, || false), "a proxy");
         }
     }
 }

@@ -114,7 +114,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
         .disable_signals();
     for (listener, security) in listen(&config.listen_client_urls, tls.as_ref())? {
         let address = listener.local_addr().map_err(system("listening"))?;
-        let hosts = HostPolicy::new(config, security.is_plain().then_some(address));
+        let hosts = HostPolicy::for_proxy(config, security.is_plain().then_some(address));
         let address = address.to_string();
         info!(address, "serving HTTP as a proxy");
         let proxy = Arc::clone(&proxy);

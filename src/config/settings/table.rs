@@ -246,7 +246,7 @@ options! {
         pub cors: Vec<String> = setting("cors", Kind::Origins, "none",
             "Comma-separated origins whose web pages may use this server; requests from other origins are rejected. The value none allows only the server's own pages, and * allows all origins.").zero_is_default().for_proxy();
         pub host_whitelist: Vec<String> = setting("host-whitelist", Kind::List, "",
-            "Comma-separated host names accepted in the Host header of requests other than gRPC, or * for all. Without it, a loopback listener that has neither TLS nor authentication accepts only IP addresses, localhost and the member's own names.").for_proxy();
+            "Comma-separated host names accepted in the Host header of requests other than gRPC, or * for all. Without it, a listener that has neither TLS nor authentication rejects public names other than the member's own, if it is on a loopback address or the member advertises only such addresses.").for_proxy();
         pub max_txn_ops: usize = setting("max-txn-ops", NUMBER, "128",
             "Maximum number of operations in a transaction. If this option is not set, a list of plain puts and deletions of single keys may be as long as max-batch-keys.").cluster_wide();
         pub max_batch_keys: usize = setting("max-batch-keys", NUMBER, "10000",

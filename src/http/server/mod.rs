@@ -192,7 +192,7 @@ impl Handler<Start> for HttpServer {
         let mut listener_config = |apis, security: Security, address: Option<SocketAddr>| {
             let is_tcp = address.is_some();
             let hosts =
-                HostPolicy::new(&self.api.settings, address.filter(|_| security.is_plain()));
+                HostPolicy::for_member(&self.api.settings, address.filter(|_| security.is_plain()));
             let metrics = Arc::clone(&self.api.limits.connections);
             let limiter = self.limiters.add(matches!(apis, ApiSet::Probes), is_tcp, metrics);
             ListenerConfig { apis, hosts, idle_timeout, tls: security, limiter }

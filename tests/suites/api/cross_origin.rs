@@ -148,7 +148,9 @@ fn a_foreign_host_name_is_rejected_until_credentials_are_needed() {
         |path: &str, headers: &[(&str, &str)]| status(addr, Request::new("GET", path), headers);
     for path in ["/kv/?prefix", "/v2/keys/", "/services", "/ui/"] {
         assert_eq!(get(path, &rebound), 421, "{path}");
-        assert_eq!(get(path, &[("Host", "db.example:2379")]), 200, "{path}");
+        for host in ["db.example:2379", "etcd", "etcd.default.svc:2379"] {
+            assert_eq!(get(path, &[("Host", host)]), 200, "{path} at {host}");
+        }
     }
     for path in ["/health", "/metrics", "/livez", "/readyz", "/version"] {
         assert_eq!(get(path, &rebound), 200, "{path}");

@@ -127,3 +127,15 @@ fn manifests_allow_no_foreign_origin() {
         assert!(!read(path).to_lowercase().contains("cors"), "{path}");
     }
 }
+
+/// The members advertise their services' names to their peers, so they check no names by default.
+#[test]
+fn the_compose_file_accepts_only_the_names_of_its_members() {
+    let compose = yaml("packaging/compose.yaml");
+    let services = compose["services"].as_object().unwrap();
+    let names = services.keys().map(String::as_str);
+    let expected: Vec<&str> = ["localhost", "127.0.0.1"].into_iter().chain(names).collect();
+    for service in services.values() {
+        assert_eq!(text(&service["environment"]["ETCD_HOST_WHITELIST"]), expected.join(","));
+    }
+}
