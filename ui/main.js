@@ -8,13 +8,14 @@
 
 import { currentSession } from "./api/session.js";
 import { onConnectionChange } from "./api/transport.js";
-import { monitorHealth } from "./components/health.js";
+import { guardAddress } from "./components/address.js";
+import { monitorHealth, otherMembers } from "./components/health.js";
 import { promptSignIn, showAccount, signedOutPage } from "./components/sign-in.js";
 import { closeOverlays, openDialog } from "./components/widgets.js";
-import { button, fill, h } from "./util/dom.js";
+import { button, fill, h, update } from "./util/dom.js";
 import { formatTime } from "./util/format.js";
 import { displayKey, normalizeKey } from "./util/keys.js";
-import { routeTo } from "./util/routes.js";
+import { dashboardUrl, routeTo } from "./util/routes.js";
 import * as cluster from "./views/cluster/index.js";
 import * as keys from "./views/keys/index.js";
 import * as services from "./views/services/index.js";
@@ -22,6 +23,12 @@ import * as watch from "./views/watch/index.js";
 
 const VIEWS = { keys, watch, services, cluster };
 const TITLES = { keys: "Keys", watch: "Watch", services: "Services", cluster: "Cluster" };
+const START_ROUTES = {
+  keys: "#/keys/",
+  watch: "#/watch/",
+  services: "#/services",
+  cluster: "#/cluster",
+};
 /** The views whose routes name a key. */
 const KEY_VIEWS = ["keys", "watch"];
 /** The views that show local data while there is no quorum. */
@@ -34,6 +41,7 @@ const SHORTCUTS = [
 ];
 
 const main = document.getElementById("main");
+const viewLinks = document.querySelectorAll(".top nav a");
 let current = null;
 
 /**
@@ -54,9 +62,16 @@ function parseRoute(hash) {
   return { view: Object.hasOwn(VIEWS, view) ? view : "keys", key, parameters };
 }
 
+/** Removes another user's route from the address. Returns whether the address has changed. */
+function checkAddress() {
+  return guardAddress(START_ROUTES[parseRoute(location.hash).view]);
+}
+
 function navigate() {
+  checkAddress();
   const route = parseRoute(location.hash);
   showLocation(route);
+  drawConnection();
   if (currentSession().prompt) {
     main.className = "";
     fill(main, signedOutPage());
@@ -85,6 +100,7 @@ function recreateView() {
 function showSession() {
   closeOverlays();
   showAccount();
+  for (const link of viewLinks) link.href = START_ROUTES[link.dataset.view];
   recreateView();
   monitorHealth(document.getElementById("health"));
   if (currentSession().prompt) promptSignIn();
@@ -98,7 +114,7 @@ function showLocation({ view, key }) {
   const subject = view === "services" ? key.slice(1) : KEY_VIEWS.includes(view) ? key : "";
   const keyTitle = subject !== "" && subject !== "/" ? `${displayKey(subject)} · ` : "";
   document.title = `${keyTitle}${TITLES[view]} · Callboard`;
-  for (const link of document.querySelectorAll(".top nav a")) {
+  for (const link of viewLinks) {
     if (KEY_VIEWS.includes(link.dataset.view) && KEY_VIEWS.includes(view)) {
       link.href = routeTo(link.dataset.view, key);
     }
@@ -107,16 +123,38 @@ function showLocation({ view, key }) {
   }
 }
 
+let connectionProblem = null;
 let problemSince = null;
 
-/** Shows or clears the banner for a connection problem. */
-function showConnection(problem) {
+function setConnectionProblem(problem) {
+  connectionProblem = problem;
   problemSince = problem && (problemSince ?? new Date());
-  const text = problem ? connectionText(problem) : "";
+  drawConnection();
+}
+
+/** Shows or clears the banner for a connection problem. */
+function drawConnection() {
   const element = document.getElementById("connection");
-  if ((element.firstChild?.data ?? "") === text) return;
-  const reload = problem?.kind === "session" && button("Reload", () => location.reload());
-  fill(element, text || null, reload);
+  if (!connectionProblem) return update(element);
+  const remedy =
+    connectionProblem.kind === "session"
+      ? button("Reload", () => location.reload())
+      : linksToOtherMembers();
+  update(element, connectionText(connectionProblem), remedy);
+}
+
+/** Renders links to the current route in the dashboards of the other members. */
+function linksToOtherMembers() {
+  const links = otherMembers().flatMap(({ name, urls }) => {
+    const href = urls.map((url) => dashboardUrl(url, location.hash)).find(Boolean);
+    return href ? h("a", { class: "in-text", href }, name) : [];
+  });
+  return (
+    links.length > 0 && [
+      " Open the dashboard of another member: ",
+      links.map((link, at) => [at > 0 && ", ", link]),
+    ]
+  );
 }
 
 function connectionText({ kind, detail }) {
@@ -149,7 +187,7 @@ function handleKey(event) {
   event.preventDefault();
 }
 
-onConnectionChange(showConnection);
+onConnectionChange(setConnectionProblem);
 document.getElementById("help").addEventListener("click", showHelp);
 document.getElementById("skip").addEventListener("click", (event) => {
   event.preventDefault(); // `#main` is not a route
@@ -157,6 +195,8 @@ document.getElementById("skip").addEventListener("click", (event) => {
 });
 addEventListener("keydown", handleKey);
 addEventListener("hashchange", navigate);
+// Two entries can have the same address, and then a step between them causes no `hashchange`.
+addEventListener("popstate", () => checkAddress() && navigate());
 addEventListener("sessionchange", showSession);
 addEventListener("quorumchange", () => DATA_VIEWS.includes(current?.name) && recreateView());
 showSession();

@@ -22,10 +22,13 @@ const NEXT_STEPS = [
   [/no leader|unhealthy cluster/, `Try again when the cluster has a quorum. ${SEE_CLUSTER}`],
   [/timed out|leader changed|server stopped/, "Try again in a moment."],
   [/corrupt cluster/, SEE_CLUSTER],
-  [/not supported for learner/, "Open the dashboard of a voting member."],
+  [
+    /not supported for learner/,
+    "Open the dashboard of a voting member, to which the Cluster view links.",
+  ],
   [/lease not found/, "The key's lease has expired. Review the key and try again."],
   [/has been compacted/, "Choose a later revision."],
-  [/unreachable/, "Try again when it is back, or open the dashboard of another member."],
+  [/unreachable/, "Try again when it is back."],
 ];
 
 /**

@@ -22,6 +22,8 @@
 let stop = new AbortController();
 /** @type {Session} */
 let session = { signal: stop.signal };
+/** The user of the session or, after a token has expired, the user who is asked to sign in again. */
+let owner = { name: "" };
 
 /** Returns the current session. Its `signal` is aborted when it ends. */
 export function currentSession() {
@@ -47,23 +49,47 @@ export function startSession(identity) {
   stop.abort();
   stop = new AbortController();
   session = { ...identity, signal: stop.signal };
+  const name = identity.prompt?.name ?? identity.user ?? "";
+  if (name !== owner.name) owner = { name };
   dispatchEvent(new Event("sessionchange"));
 }
 
 /**
  * Returns the getter of a value that outlives a view, but not the session. Any data from the member
- * that a module keeps must be in such a value.
+ * that a module keeps must be in such a value, or in one of `perUser`.
  *
  * @template {object} T
  * @param {() => T} create Creates the value when a session first needs it.
  * @returns {() => T}
  */
 export function perSession(create) {
-  /** @type {WeakMap<Session, T>} */
+  return perScope(() => session, create);
+}
+
+/**
+ * Like `perSession`, but the value also outlives an expired token. It is dropped when its user signs
+ * out or another user signs in.
+ *
+ * @template {object} T
+ * @param {() => T} create
+ * @returns {() => T}
+ */
+export function perUser(create) {
+  return perScope(() => owner, create);
+}
+
+/**
+ * @template {object} T
+ * @param {() => object} currentScope
+ * @param {() => T} create
+ * @returns {() => T}
+ */
+function perScope(currentScope, create) {
+  /** @type {WeakMap<object, T>} */
   const values = new WeakMap();
   return () => {
-    const value = values.get(session) ?? create();
-    values.set(session, value);
+    const value = values.get(currentScope()) ?? create();
+    values.set(currentScope(), value);
     return value;
   };
 }

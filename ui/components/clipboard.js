@@ -3,6 +3,9 @@
 import { h } from "../util/dom.js";
 import { notify } from "./widgets.js";
 
+/** The topic of the notifications. It is not the encoding of any key. */
+const TOPIC = "the clipboard";
+
 /**
  * Copies text to the clipboard. Falls back to `execCommand` on pages without TLS, where the
  * Clipboard API is unavailable.
@@ -17,9 +20,9 @@ export async function copyText(text, label) {
     const isCopied = document.execCommand("copy");
     field.remove();
     if (!isCopied) {
-      notify(`Could not copy to the clipboard. Copy the text manually: ${text}`, "error");
+      notify(`Could not copy to the clipboard. Copy the text manually: ${text}`, "error", TOPIC);
       return;
     }
   }
-  notify(`${label} copied.`);
+  notify(`${label} copied.`, "info", TOPIC);
 }

@@ -1,7 +1,7 @@
 // Renders the difference between two values.
 
-import { h } from "../util/dom.js";
-import { formatSize } from "../util/format.js";
+import { button, h } from "../util/dom.js";
+import { formatCount, formatSize } from "../util/format.js";
 import { decodeUtf8 } from "../util/keys.js";
 import { diffLines, splitLines } from "../util/myers.js";
 import { formatJson, isJsonText } from "./value.js";
@@ -9,7 +9,16 @@ import { formatJson, isJsonText } from "./value.js";
 /** The number of unchanged lines shown around each change. */
 const CONTEXT_LINES = 3;
 const LINES_SHOWN_MAX = 2000;
-const LINE_CHARACTERS_MAX = 1000;
+/** Unchanged text that is longer than this is shortened. */
+const UNCHANGED_CHARACTERS_MAX = 1000;
+/** The number of characters that remain of it on each side of a change. */
+const CONTEXT_CHARACTERS = 200;
+/** The middle of changed text that is longer than this is rendered only on request. */
+const CHANGED_CHARACTERS_MAX = 20_000;
+/** The units in which long lines are compared: words of limited length, and other characters. */
+const WORDS = /[\p{L}\p{N}]{1,32}|./gsu;
+/** The largest edit distance, in words, that is searched within a line. */
+const WORD_DISTANCE_MAX = 200;
 
 /**
  * Highlights the lines of an element that are not in `textBefore`. The `new-line` highlight is
@@ -147,7 +156,7 @@ function renderTable(before, after) {
 }
 
 function stripLineEnding(text) {
-  return truncate(text.replace(/[\r\n]+$/, ""));
+  return truncate(text.replace(/[\r\n]+$/, ""), UNCHANGED_CHARACTERS_MAX);
 }
 
 /** Renders a changed line with visible whitespace, marking where it differs from its partner. */
@@ -155,21 +164,62 @@ function renderChangedLine(text, partner, marksEnd) {
   const isMarked = marksEnd && !/[\r\n]$/.test(text);
   const note = isMarked && h("span", { class: "muted" }, " no trailing newline");
   const line = showLineEnding(text);
-  if (partner === null) return [showWhitespace(truncate(line)), note];
-  const other = showLineEnding(partner);
+  if (partner === null) return [renderChangedText(line), note];
+  const runs = compareLine(line, showLineEnding(partner));
+  const parts = runs.map(({ text, isChanged }, at) =>
+    isChanged
+      ? text && h("mark", null, renderChangedText(text))
+      : showWhitespace(shortenUnchanged(text, at === 0, at === runs.length - 1)),
+  );
+  return [parts, note];
+}
+
+/**
+ * Splits a line into runs `{ text, isChanged }` by comparing it with another. A changed run is empty
+ * where only the other line has text.
+ */
+function compareLine(line, other) {
   const shorter = Math.min(line.length, other.length);
   let [start, end] = [0, 0];
   while (start < shorter && line[start] === other[start]) start++;
   while (end < shorter - start && line.at(-1 - end) === other.at(-1 - end)) end++;
-  const changed = line.slice(start, line.length - end);
-  const head =
-    start > LINE_CHARACTERS_MAX ? `…${line.slice(start - 200, start)}` : line.slice(0, start);
+  const [own, others] = [line, other].map((text) => text.slice(start, text.length - end));
+  const isLong = Math.max(own.length, others.length) > CONTEXT_CHARACTERS;
   return [
-    showWhitespace(head),
-    changed && h("mark", null, showWhitespace(truncate(changed))),
-    showWhitespace(truncate(line.slice(line.length - end), 200)),
-    note,
+    { text: line.slice(0, start), isChanged: false },
+    ...(isLong ? compareWords(own, others) : [{ text: own, isChanged: true }]),
+    { text: line.slice(line.length - end), isChanged: false },
   ];
+}
+
+/** Like `compareLine`, but finds the unchanged text between several changes. */
+function compareWords(text, other) {
+  const words = text.match(WORDS) ?? [];
+  const runs = [];
+  for (const { kind, before } of diffLines(words, other.match(WORDS) ?? [], WORD_DISTANCE_MAX)) {
+    const isChanged = kind !== " ";
+    if (runs.at(-1)?.isChanged !== isChanged) runs.push({ text: "", isChanged });
+    if (kind !== "+") runs.at(-1).text += words[before];
+  }
+  return runs;
+}
+
+/** Shortens the unchanged text of a changed line to the parts that are next to a change. */
+function shortenUnchanged(text, isFirst, isLast) {
+  if (isLast) return truncate(text, CONTEXT_CHARACTERS);
+  if (text.length <= UNCHANGED_CHARACTERS_MAX) return text;
+  return `${isFirst ? "" : text.slice(0, CONTEXT_CHARACTERS)}…${text.slice(-CONTEXT_CHARACTERS)}`;
+}
+
+/** Renders changed text. No part of it is left out without a button that shows the part. */
+function renderChangedText(text) {
+  if (text.length <= CHANGED_CHARACTERS_MAX) return showWhitespace(text);
+  const kept = CHANGED_CHARACTERS_MAX / 4;
+  const middle = text.slice(kept, -kept);
+  const expand = button(`Show ${formatCount(middle.length, "more character")}`, () =>
+    expand.replaceWith(showWhitespace(middle)),
+  );
+  return [showWhitespace(text.slice(0, kept)), expand, showWhitespace(text.slice(-kept))];
 }
 
 /** Strips the trailing newline, and shows a trailing carriage return as `\r`. */
@@ -181,6 +231,6 @@ function showWhitespace(text) {
   return text.replaceAll(" ", "·").replaceAll("\t", "→\t");
 }
 
-function truncate(text, length = LINE_CHARACTERS_MAX) {
+function truncate(text, length) {
   return text.length > length ? text.slice(0, length) + "…" : text;
 }

@@ -1,23 +1,14 @@
 // Unsaved input. It survives navigation and an expired token, but only for the same user.
 
-import { currentSession } from "../api/session.js";
+import { perUser } from "../api/session.js";
 
 /**
- * The drafts of the forms, each under a name that its form chooses.
+ * Returns the drafts of the forms, each under a name that its form chooses.
  *
- * @type {Map<string, unknown>}
+ * @type {() => Map<string, unknown>}
  */
-export const drafts = new Map();
-
-let owner = currentSession().user;
-
-addEventListener("sessionchange", () => {
-  const { user, prompt } = currentSession();
-  if (prompt || user === owner) return;
-  drafts.clear();
-  owner = user;
-});
+export const drafts = perUser(() => new Map());
 
 addEventListener("beforeunload", (event) => {
-  if (drafts.size > 0) event.preventDefault();
+  if (drafts().size > 0) event.preventDefault();
 });

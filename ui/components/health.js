@@ -1,8 +1,9 @@
-// The banner that shows a problem of the cluster in every view.
+// The banner that shows a problem of the cluster in every view. Its checks also record the other
+// members, because the page cannot ask for them once its own member has failed.
 
-import { checkSession, request } from "../api/client.js";
+import { call, checkSession, request } from "../api/client.js";
 import { isReadingLocally, lastCurrentTime, setQuorum } from "../api/quorum.js";
-import { currentSession } from "../api/session.js";
+import { currentSession, perUser } from "../api/session.js";
 import { h, update } from "../util/dom.js";
 import { formatTime } from "../util/format.js";
 import { sleep, waitUntilVisible } from "../util/wait.js";
@@ -12,6 +13,13 @@ const POLL_MILLISECONDS = 5000;
 const LOCAL_POLL_MILLISECONDS = 2000;
 /** How long a check for a quorum may take. A member without one responds only at its timeout. */
 const QUORUM_CHECK_MILLISECONDS = 3000;
+
+const lastKnown = perUser(() => ({ others: [] }));
+
+/** Returns the `name` and the client `urls` of the other members that serve clients. */
+export function otherMembers() {
+  return lastKnown().others;
+}
 
 /**
  * Keeps the banner in `element` up to date until the session ends. The polls also detect the end of
@@ -32,11 +40,14 @@ export async function monitorHealth(element) {
     await waitUntilVisible(signal);
     if (signal.aborted) return;
     try {
-      if (!mayReadStatus && !prompt) await checkSession();
+      if (!mayReadStatus && !prompt) await Promise.all([checkSession(), loadMembers()]);
       problems = mayReadStatus ? await loadProblems() : await checkQuorum();
     } catch (error) {
       // If the member is unreachable, another banner says so.
-      if (error.status === 403) mayReadStatus = false;
+      if (error.status === 403) {
+        mayReadStatus = false;
+        continue;
+      }
     }
     if (signal.aborted) return;
     show(element, problems);
@@ -46,12 +57,26 @@ export async function monitorHealth(element) {
 }
 
 async function loadProblems() {
+  const known = lastKnown();
   const state = await (await request("/cluster")).json();
+  known.others = state.members
+    .filter(({ id, role }) => id !== state.member_id && role !== "learner")
+    .map(({ name, endpoints }) => ({ name, urls: endpoints.map(({ url }) => url) }));
   const own = state.members.find(({ id }) => id === state.member_id);
   // A member that sheds load can fail the read although it has a quorum.
   if (own?.read_seconds != null) setQuorum(true);
   else if (own?.role === "no leader") setQuorum(false);
   return state.healthy ? [] : state.problems.filter(({ severity }) => severity !== "advice");
+}
+
+/** Records the other members, for a user who may not read the status of the cluster. */
+async function loadMembers() {
+  const known = lastKnown();
+  const list = await call("cluster/member/list", {}).catch(() => null);
+  if (!list) return;
+  known.others = list.members
+    .filter(({ ID, isLearner }) => ID !== list.header.member_id && !isLearner)
+    .map(({ name, clientURLs = [] }) => ({ name, urls: clientURLs }));
 }
 
 /** Checks what anyone may know, for a user who may not read the status of the cluster. */

@@ -96,8 +96,7 @@ export function showAccount() {
 
 async function confirmSignOut() {
   const warning = "Your unsaved changes will be lost.";
-  if (drafts.size > 0 && !(await confirmAction("Sign out?", warning, "Sign out", true))) return;
-  drafts.clear();
+  if (drafts().size > 0 && !(await confirmAction("Sign out?", warning, "Sign out", true))) return;
   try {
     const isRevoked = await signOut();
     if (!isRevoked) {

@@ -2,6 +2,7 @@
 
 import { isReadingLocally } from "../api/quorum.js";
 import { fill, h } from "../util/dom.js";
+import { displayKey } from "../util/keys.js";
 
 /**
  * Creates a table in which the first cell of each row is the row header. ARIA roles are explicit
@@ -94,16 +95,31 @@ export function closeOverlays() {
 
 /**
  * Shows a notification. Errors stay until they are dismissed; other kinds disappear on their own.
+ * `topic`, such as a key, is what the notification is about. It replaces earlier ones on that topic.
  */
-export function notify(text, kind = "info") {
+export function notify(text, kind = "info", topic = null) {
+  if (topic !== null) dismissNotices(topic);
   const close = h(
     "button",
     { class: "plain", "aria-label": "Dismiss notification", onclick: () => notice.remove() },
     "×",
   );
-  const notice = h("div", { class: `notice ${kind}` }, h("span", null, text), close);
+  const attributes = { class: `notice ${kind}`, "data-topic": topic };
+  const notice = h("div", attributes, h("span", null, text), close);
   document.getElementById("notices").append(notice);
   if (kind !== "error") setTimeout(() => notice.remove(), 5000);
+}
+
+/** Reports a failed change to a key or folder. It is named, because the error outlasts its pane. */
+export function notifyFailure(key, text) {
+  notify([h("strong", { class: "key mono" }, displayKey(key)), text], "error", key);
+}
+
+/** Removes the notifications on a topic. */
+export function dismissNotices(topic) {
+  for (const notice of document.querySelectorAll(".notice")) {
+    if (notice.dataset.topic === topic) notice.remove();
+  }
 }
 
 /**

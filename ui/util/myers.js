@@ -1,8 +1,8 @@
 // Computes line diffs with Myers' algorithm.
 
 /**
- * The largest edit distance that is searched. Texts that differ by more have little in common, and
- * diffing them would be slow.
+ * The largest edit distance that is searched by default. Texts that differ by more have little in
+ * common, and diffing them would be slow.
  */
 const EDIT_DISTANCE_MAX = 1500;
 
@@ -13,9 +13,10 @@ export function splitLines(text) {
 
 /**
  * Diffs two arrays of lines. Returns steps `{ kind, before, after }`, where `before` and `after`
- * are line indexes and `kind` is `" "` (unchanged), `"-"` (removed) or `"+"` (added).
+ * are line indexes and `kind` is `" "` (unchanged), `"-"` (removed) or `"+"` (added). If more
+ * than `distanceMax` lines differ, all lines from the first difference to the last count as changed.
  */
-export function diffLines(before, after) {
+export function diffLines(before, after, distanceMax = EDIT_DISTANCE_MAX) {
   let start = 0;
   while (start < before.length && start < after.length && before[start] === after[start]) start++;
   let [beforeEnd, afterEnd] = [before.length, after.length];
@@ -29,16 +30,17 @@ export function diffLines(before, after) {
       before: old + index,
       after: now + index,
     }));
-  const middle = myersDiff(before.slice(start, beforeEnd), after.slice(start, afterEnd), start);
+  const [old, now] = [before.slice(start, beforeEnd), after.slice(start, afterEnd)];
+  const middle = myersDiff(old, now, start, distanceMax);
   return same(start, 0, 0).concat(middle, same(before.length - beforeEnd, beforeEnd, afterEnd));
 }
 
 /** Finds the shortest edit script with Myers' algorithm. */
-function myersDiff(before, after, offset) {
-  const middle = EDIT_DISTANCE_MAX + 1;
+function myersDiff(before, after, offset, distanceMax) {
+  const middle = distanceMax + 1;
   const furthest = new Int32Array(2 * middle + 1); // per diagonal: lines of `before` consumed
   const history = []; // a snapshot of `furthest` before each round
-  for (let count = 0; count <= EDIT_DISTANCE_MAX; count++) {
+  for (let count = 0; count <= distanceMax; count++) {
     history.push(furthest.slice(middle - count - 1, middle + count + 2));
     for (let diagonal = -count; diagonal <= count; diagonal += 2) {
       const at = middle + diagonal;

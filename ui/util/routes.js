@@ -21,3 +21,11 @@ export function folderRoute(folder, ...parameters) {
 export function keyRoute(key, ...parameters) {
   return folderRoute(key, ...(key.endsWith("/") ? ["value"] : []), ...parameters);
 }
+
+/**
+ * Returns the URL of a route in the dashboard of the member with a client URL, or `null` unless that
+ * is an HTTP or HTTPS URL.
+ */
+export function dashboardUrl(clientUrl, route) {
+  return /^https?:\/\//.test(clientUrl) ? `${clientUrl.replace(/\/+$/, "")}/ui/${route}` : null;
+}

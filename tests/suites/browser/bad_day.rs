@@ -1,12 +1,14 @@
 //! Tests what the dashboard shows when something is wrong: who causes the load, who has missed a
 //! change, and what remains without a quorum.
 
+use serde_json::Value;
 use test_support::{cluster::Cluster, http::Request};
 
 use super::{
-    access::Access,
+    access::{ANN, Access, ROOT, enable_authentication, sign_in},
     dashboard::Dashboard,
     locator::{button, link, role, text},
+    network::Network,
 };
 
 const AGENT: &str = "<img src=x onerror=alert(1)>";
@@ -135,6 +137,36 @@ fn the_status_is_withdrawn_while_the_member_is_down() {
         dashboard.server.restart();
         page.wait_text("The cluster is healthy.");
     }
+}
+
+/// With `metrics-auth`, only root may read the status, and other users get the list of members.
+#[test]
+fn the_page_of_a_dead_member_links_to_the_others() {
+    let mut cluster = Cluster::start(3, &["--bcrypt-cost=4", "--metrics-auth"]);
+    let own = (cluster.leader() + 1) % 3;
+    cluster.put(own, "/app/mode", "fast");
+    let addresses = [0, 1, 2].map(|member| cluster.client(member).addr());
+    let url = |member: usize| format!("http://{}/ui/#/keys/app/mode", addresses[member]);
+    enable_authentication(addresses[own], &[("READ", "/app/")]);
+    let pages = [(ROOT, "/cluster"), (ANN, "/readyz/linearizable_read")].map(|(user, route)| {
+        let page = Network::open(&url(own));
+        page.allow_problem("net::ERR_");
+        page.allow_problem("status of 403");
+        sign_in(&page, user);
+        page.wait_text("fast");
+        // This is the last request of the page's first health check.
+        Network(&page).wait_for_success(route);
+        page
+    });
+    cluster.member(own).kill();
+    let others: Value = (0..3).filter(|&member| member != own).map(url).collect();
+    for page in &pages {
+        page.wait_text("has been unreachable since");
+        let links = "[...document.querySelectorAll('#connection a')]\
+            .sort((first, second) => first.text.localeCompare(second.text)).map(link => link.href)";
+        assert_eq!(page.eval(links), others);
+    }
+    pages[0].screenshot("other-members");
 }
 
 #[test]

@@ -249,3 +249,67 @@ fn an_error_names_the_next_step() {
     page.wait_text("Save failed: too many requests. The member is overloaded, so try again");
     assert_eq!(page.value_of(field("Value")), "new");
 }
+
+#[test]
+fn a_success_replaces_the_error_of_the_same_key() {
+    let dashboard = Dashboard::start();
+    dashboard.put_all([("/motd", "old"), ("/other", "")]);
+    let page = Network::open(&dashboard.url("#/keys/other"));
+    page.allow_problem("status of 404");
+    let delete = || {
+        page.click(button("Delete"));
+        page.click("dialog .danger");
+    };
+    Network(&page).fail_next_write(WriteFault::Overloaded);
+    delete();
+    page.wait_text("Delete failed");
+    page.visit("#/keys/motd");
+    page.wait_text("old");
+    page.click(button("Edit"));
+    Network(&page).fail_next_write(WriteFault::Overloaded);
+    edit_and_save(&page, "new");
+    page.wait_text("Save failed");
+    edit_and_save(&page, "new");
+    page.wait_text("Saved as revision");
+    assert!(!page.shows(text("Save failed")));
+    page.wait_text("/other\nDelete failed");
+    page.screenshot("notices");
+
+    page.visit("#/keys/other");
+    page.wait("h1[title='/other']");
+    delete();
+    page.wait_gone(text("Delete failed"));
+}
+
+#[test]
+fn a_diff_shows_every_change_in_a_long_line() {
+    const ADDED: &str = ".difference .added .text";
+    let line = |id: u8, filler: &str, is_admin: bool| {
+        let filler = filler.repeat(8000);
+        format!("id={id};{filler}port={id};{filler}admin={is_admin}")
+    };
+    let dashboard = Dashboard::start();
+    dashboard.put("/line", &line(1, "a=b;", false));
+    let page = dashboard.open("#/keys/line");
+    page.click(button("Edit"));
+    let compare = |value: &str| {
+        page.fill(field("Value"), value);
+        page.click(button("Save…"));
+        page.text_of(ADDED)
+    };
+    let added = compare(&line(2, "a=b;", true));
+    for change in ["id=2", "port=2", "admin=true"] {
+        assert!(added.contains(change), "{change} is not in {added}");
+    }
+    assert!(added.len() < 1000, "the unchanged text is shortened");
+    assert!(page.text_of(".difference .removed .text").contains("admin=false"));
+    page.screenshot("diff-long-line");
+
+    // These lines have too little in common to be compared, or have no partner.
+    for value in [line(2, "c=d,", true), line(2, "a=b;", true) + "\nmore"] {
+        page.click(button("Continue editing"));
+        assert!(compare(&value).contains("admin=true"));
+        page.click(".difference .added button");
+        assert!(page.text_of(ADDED).contains("port=2"));
+    }
+}

@@ -6,7 +6,7 @@ use super::{browser::Browser, page::Page};
 
 const SCRIPT: &str = r"{
     const realFetch = fetch, lost = () => new TypeError('Failed to fetch');
-    window.network = { streams: new Set(), expired: new Set() };
+    window.network = { streams: new Set(), expired: new Set(), succeeded: new Set() };
 
     const tracked = (response, signal) => {
         const reader = response.body.getReader();
@@ -48,6 +48,7 @@ const SCRIPT: &str = r"{
         if (fault === 'Repeated') return send();
         if (fault === 'Disconnected') network.disconnect();
         if (fault) throw lost();
+        if (response.ok) network.succeeded.add(url);
         const isStream = response.ok && headers.Accept === 'text/event-stream';
         return isStream ? tracked(response, options.signal) : response;
     };
@@ -101,6 +102,11 @@ impl Network<'_> {
     /// Waits until the page has this many open event streams.
     pub fn wait_for_streams(&self, count: usize) {
         self.0.wait_until(&format!("network.streams.size === {count}"));
+    }
+
+    /// Waits until a request for a route has succeeded.
+    pub fn wait_for_success(&self, route: &str) {
+        self.0.wait_until(&format!("network.succeeded.has('{route}')"));
     }
 
     /// Applies a fault to the next write.

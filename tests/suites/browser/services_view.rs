@@ -1,6 +1,7 @@
 //! Tests the Services view.
 
 use super::{
+    access::{ANN, sign_in},
     browser::Browser,
     dashboard::Dashboard,
     locator::{button, field, link, role, text},
@@ -54,6 +55,39 @@ fn buttons_drain_and_resume_instances_and_hosts() {
             page.wait_gone(text(summary));
             assert_eq!(dashboard.get(key), None);
         }
+    }
+}
+
+#[test]
+fn a_drain_can_be_resumed_after_its_instance_has_stopped() {
+    const INSTANCE: &str = "/services/_drained/instances/web/a";
+    const HOST: &str = "/services/_drained/hosts/10.0.0.2";
+    let mut dashboard = Dashboard::start();
+    dashboard.put_all([
+        ("/services/web/a", "10.0.0.1:80"),
+        (HOST, ""),
+        ("/services/_drained/instances/vault/a", ""),
+    ]);
+    dashboard.enable_authentication(&[
+        ("READ", "/services/web/"),
+        ("READWRITE", "/services/_drained/instances/web/"),
+        ("READWRITE", "/services/_drained/hosts/"),
+    ]);
+    let page = Browser::shared().open(&dashboard.url("#/services/web"));
+    sign_in(&page, ANN);
+    page.click(button("Drain web/a"));
+    page.click(button("Drain"));
+    page.wait_text("1 instance, 1 drained");
+    dashboard.delete("/services/web/a");
+    page.wait_text("No instances.");
+    page.wait(button("Resume web/a"));
+    page.screenshot("services-stopped-and-drained");
+    assert!(!page.text().contains("vault"));
+    for (subject, key) in [("web/a", INSTANCE), ("host 10.0.0.2", HOST)] {
+        let resume = button(&format!("Resume {subject}"));
+        page.click(resume.clone());
+        page.wait_gone(resume);
+        assert_eq!(dashboard.get(key), None);
     }
 }
 

@@ -57,6 +57,31 @@ fn the_next_user_sees_nothing_of_an_expired_session() {
 }
 
 #[test]
+fn the_next_user_sees_no_name_of_a_key_or_service() {
+    /// Whether the document, which includes the title and the links, or the address has such a name.
+    const HAS_NAME: &str = "/secret|vault/.test(document.documentElement.outerHTML + location)";
+    let dashboard = start_with_secrets();
+    let page = dashboard.open("#/keys/secret/db");
+    page.allow_problem("status of 403");
+    page.wait_text("first password");
+    page.visit("#/services/vault");
+    page.wait_text("10.0.0.1:80");
+    page.click(button("Sign out"));
+    page.wait(field("Username"));
+    assert_eq!(page.eval(HAS_NAME), false, "after the sign-out");
+
+    sign_in(&page, ANN);
+    page.wait_text("10.0.0.2:80");
+    assert_eq!(page.eval(HAS_NAME), false, "after the sign-in");
+    page.eval("history.back()");
+    page.wait_text("app/");
+    assert_eq!(page.eval(HAS_NAME), false, "in the previous history entry");
+    page.click(link("Watch"));
+    page.wait_text("Readable prefixes");
+    assert_eq!(page.eval(HAS_NAME), false, "in another view");
+}
+
+#[test]
 fn signing_out_revokes_the_token() {
     let dashboard = start_with_secrets();
     dashboard.call("clusterversion/raise", &json!({}));
@@ -139,6 +164,7 @@ fn a_draft_survives_only_for_the_same_user() {
     network.expire_token();
     page.visit("#/keys/app/");
     sign_in(&page, ANN);
+    page.visit("#/keys/app/");
     page.click(link("New key"));
     assert_eq!(page.value_of(field("Value")), "");
     page.visit("#/keys/app/mode");

@@ -1,6 +1,7 @@
 //! Tests signing in, and that permissions limit what a user can read and write.
 
 use super::{
+    access::{ANN, sign_in},
     browser::Browser,
     dashboard::Dashboard,
     locator::{button, field, link, role},
@@ -64,4 +65,25 @@ fn permissions_limit_reads_and_writes() {
     page.wait(link("app/seen/"));
     page.click(link("app/open/"));
     page.wait_text("Live");
+}
+
+#[test]
+fn the_tree_follows_every_folder_that_a_user_may_read() {
+    let mut dashboard = Dashboard::start();
+    dashboard.put_all([("/a/selected", "first"), ("/b/old", ""), ("/c/old", "")]);
+    dashboard.enable_authentication(&[("READ", "/a/"), ("READ", "/b/"), ("READ", "/c/")]);
+    let page = Browser::shared().open(&dashboard.url("#/keys/b/old"));
+    page.allow_problem("status of 403");
+    sign_in(&page, ANN);
+    page.wait(role("treeitem", "old"));
+    page.visit("#/keys/a/selected");
+    page.wait_text("first");
+    // Once a change has arrived, the stream is open, and the tree was loaded before that.
+    dashboard.put("/a/streamed", "");
+    page.wait(".tree .row.added");
+    dashboard.put_all([("/b/new", ""), ("/c/new", "")]);
+    dashboard.delete("/b/old");
+    page.wait(role("treeitem", "new"));
+    page.wait(role("treeitem", "c/, 2 keys"));
+    page.wait_gone(role("treeitem", "old"));
 }

@@ -59,7 +59,7 @@ fn cluster_view_shows_members_and_load() {
 
 /// Lists the scroll containers whose content overflows horizontally. Such overflow does not show in
 /// the width of the document.
-const OVERFLOWING: &str = "[...document.querySelectorAll('main, .tree, .keys-detail, .watch-list, .service-detail')]\
+const OVERFLOWING: &str = "[...document.querySelectorAll('main, .tree, .keys-detail, .watch-list, .service-detail, .drain-list')]\
     .filter(element => element.scrollWidth > element.clientWidth)\
     .map(element => element.className)";
 
@@ -73,14 +73,19 @@ fn views_fit_desktop_and_phone_screens() {
             (&"long-name".repeat(20), r#"{"a":[1,true,"x"]}"#),
         ]);
         let instance = r#"{"host":"web-1.eu-central.internal.example","port":8080,"tags":["v2"]}"#;
-        dashboard.put(&format!("/services/web/{}", "long-id".repeat(20)), instance);
+        let id = "long-id".repeat(20);
+        dashboard.put_all([
+            (format!("/services/web/{id}"), instance),
+            (format!("/services/_drained/instances/db/{id}"), ""),
+        ]);
         let page = dashboard.open("");
         for (name, view, shown) in [
             ("keys", "#/keys", "long-name"),
             ("key", "#/keys?key=a/key", "word"),
             ("folder", "#/keys?key=&details", "Modified"),
             ("services", "#/services", "web-1"),
-            ("watch", "#/watch?since=all", "3 changes"),
+            ("drains", "#/services", "db/long-id"),
+            ("watch", "#/watch?since=all", "4 changes"),
             ("cluster", "#/cluster", "leader"),
         ] {
             page.go(&dashboard.url(view));

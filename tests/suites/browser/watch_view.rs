@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use test_support::{http::Request, programs::callboard_command};
 
 use super::{
-    access::{ANN, grant_to_ann, sign_in},
+    access::{ANN, Access, ROOT, grant_to_ann, sign_in},
     browser::Browser,
     dashboard::Dashboard,
-    locator::{button, field},
+    locator::{button, field, link},
     network::Network,
     page::Page,
 };
@@ -154,6 +154,59 @@ fn enter_retries_a_watch_that_has_failed() {
     page.press("Enter");
     page.wait_text("Live");
     assert!(!page.text().contains("Readable prefixes"));
+}
+
+#[test]
+fn a_watch_continues_after_another_view_and_an_expired_token() {
+    let dashboard = Dashboard::start().with(Access::SignedIn);
+    let page = Network::open(&dashboard.url("#/watch/app/"));
+    sign_in(&page, ROOT);
+    page.wait_text("Live");
+    dashboard.put("/app/n", "at first");
+    page.wait_text("at first");
+    page.click(link("Services"));
+    page.wait_text("No services are registered");
+    dashboard.put("/app/other", "in another view");
+    page.click(link("Watch"));
+    page.wait_text("in another view");
+
+    Network(&page).expire_token();
+    page.wait_text("Your session has expired.");
+    dashboard.put("/app/n", "while signed out");
+    sign_in(&page, ROOT);
+    page.wait_text("while signed out");
+    assert_eq!(copy_changes(&page).len(), 3);
+
+    // The link to the view now has the selected key.
+    page.click(link("/app/n"));
+    page.wait(button("Edit"));
+    dashboard.put("/app/n", "with a key selected");
+    page.click(link("Watch"));
+    page.wait_text("with a key selected");
+    assert!(page.text().contains("at first") && !page.text().contains("in another view"));
+}
+
+#[test]
+fn the_status_says_when_the_prefix_is_not_watched() {
+    let mut dashboard = Dashboard::start();
+    dashboard.enable_authentication(&[("READ", "/app/")]);
+    let page = Browser::shared().open(&dashboard.url("#/watch/app/"));
+    page.allow_problem("status of 403");
+    sign_in(&page, ANN);
+    page.wait_text("Live");
+    page.fill(field("Key prefix"), "/app/db/");
+    let status = page.text_of(".watch-status [role=status]");
+    assert_eq!(status, "Press Enter to watch this prefix. The list has changes under /app/.");
+    assert!(!page.text().contains("Changes appear here"));
+    page.press("Enter");
+    page.wait_text("Live");
+
+    page.click(button("Pause"));
+    page.wait_text("Paused");
+    dashboard.call("auth/user/revoke", &json!({ "name": "ann", "role": "ann" }));
+    dashboard.put("/app/db/port", "5432");
+    page.wait_text("You do not have permission to read all keys under /app/db/.");
+    assert!(!page.text().contains("Paused"));
 }
 
 #[test]

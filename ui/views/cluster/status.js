@@ -14,6 +14,7 @@ import {
   formatSize,
   formatTime,
 } from "../../util/format.js";
+import { dashboardUrl } from "../../util/routes.js";
 
 const SEVERITIES = { error: "Error", warning: "Warning", advice: "Advice" };
 const ROLE_LEVELS = {
@@ -208,12 +209,8 @@ function memberCells(member, localId) {
 
 /** Renders an endpoint. Only HTTP and HTTPS URLs become links to that member's dashboard. */
 function endpointLine({ url }) {
-  const isWeb = /^https?:\/\//.test(url);
-  return h(
-    "div",
-    { class: "endpoint" },
-    isWeb ? h("a", { href: `${url.replace(/\/+$/, "")}/ui/#/cluster` }, url) : url,
-  );
+  const href = dashboardUrl(url, "#/cluster");
+  return h("div", { class: "endpoint" }, href ? h("a", { href }, url) : url);
 }
 
 function sizeBar(size, quota) {

@@ -6,7 +6,7 @@ import { readKey, readLease, writeKey } from "../../api/kv.js";
 import { renderDiff, renderTextDiff } from "../../components/diff.js";
 import { drafts } from "../../components/drafts.js";
 import { formatJson, inspect, isJsonText } from "../../components/value.js";
-import { confirmAction, notify, openDialog } from "../../components/widgets.js";
+import { confirmAction, notify, notifyFailure, openDialog } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatDuration } from "../../util/format.js";
 import { confirmIfOnTrial } from "./trial-warnings.js";
@@ -16,7 +16,7 @@ const encoder = new TextEncoder();
 
 /** Returns whether a key has unsaved edits. */
 export function hasDraft(key) {
-  return drafts.has(draftName(key));
+  return drafts().has(draftName(key));
 }
 
 function draftName(key) {
@@ -29,7 +29,7 @@ function draftName(key) {
  */
 export class Editor {
   constructor(key, value, close) {
-    const draft = drafts.get(draftName(key));
+    const draft = drafts().get(draftName(key));
     this.key = key;
     this.sent = draft?.sent ?? new Set(); // texts that may have been saved without a response
     this.latest = value;
@@ -72,8 +72,8 @@ export class Editor {
 
   saveDraft() {
     const { text, base, sent } = this;
-    if (text !== base.text) drafts.set(draftName(this.key), { text, base, sent });
-    else drafts.delete(draftName(this.key));
+    if (text !== base.text) drafts().set(draftName(this.key), { text, base, sent });
+    else drafts().delete(draftName(this.key));
     clearTimeout(this.validateTimer);
     this.validateTimer = setTimeout(() => this.validate(), 300);
   }
@@ -116,7 +116,7 @@ export class Editor {
     this.latest = value;
     if (this.isSaving) return;
     if (this.adoptOwnSave()) {
-      notify(`Saved as revision ${value.revision}.`);
+      notify(`Saved as revision ${value.revision}.`, "info", this.key);
       if (!this.isChanged) return this.end();
       this.showTextArea();
     }
@@ -218,7 +218,7 @@ export class Editor {
       const lease = hasLostLease ? null : base.lease;
       const written = await writeKey(this.key, encoder.encode(text), base.revision, lease, ttl);
       if (written) {
-        notify(`Saved as revision ${written.revision}.`);
+        notify(`Saved as revision ${written.revision}.`, "info", this.key);
         return this.end();
       }
       this.sent.delete(text);
@@ -227,7 +227,7 @@ export class Editor {
       if (this.adoptOwnSave()) return this.save();
       this.showConflict();
     } catch (error) {
-      notify(formatError("Save failed", error), "error");
+      notifyFailure(this.key, formatError("Save failed", error));
       this.showTextArea();
     }
     this.isSaving = false;
@@ -289,7 +289,7 @@ export class Editor {
   }
 
   end() {
-    drafts.delete(draftName(this.key));
+    drafts().delete(draftName(this.key));
     this.close();
   }
 }

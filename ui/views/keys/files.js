@@ -3,7 +3,7 @@
 import { formatError } from "../../api/errors.js";
 import { readKey, writeKey } from "../../api/kv.js";
 import { currentSession } from "../../api/session.js";
-import { confirmAction, notify } from "../../components/widgets.js";
+import { confirmAction, dismissNotices, notify } from "../../components/widgets.js";
 import { h } from "../../util/dom.js";
 import { formatCount, formatSize } from "../../util/format.js";
 import { displayBytes, displayKey, keyToBytes, nameOf, textToKey } from "../../util/keys.js";
@@ -41,9 +41,11 @@ export async function uploadFiles(folder) {
   for (const file of files) {
     const key = folder + textToKey(file.name);
     try {
-      if (await upload(key, file)) stored++;
+      if (!(await upload(key, file))) continue;
+      dismissNotices(key);
+      stored++;
     } catch (error) {
-      notify(formatError(`Failed to upload ${file.name}`, error), "error");
+      notify(formatError(`Failed to upload ${file.name}`, error), "error", key);
     }
   }
   if (stored > 0) notify(`${formatCount(stored, "file")} uploaded.`);

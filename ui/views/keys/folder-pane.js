@@ -5,7 +5,7 @@ import { formatError } from "../../api/errors.js";
 import { deleteFolder } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
 import { copyText } from "../../components/clipboard.js";
-import { confirmAction, enable, notify } from "../../components/widgets.js";
+import { confirmAction, dismissNotices, enable, notifyFailure } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
 import { ancestorsOf, displayKey } from "../../util/keys.js";
@@ -96,7 +96,7 @@ export class FolderPane {
       // Nothing is left to delete if the request was repeated after a lost response.
       this.showDeleted(result.deleted, result.deleted > 0 ? result.revision - 1 : seen.revision);
     } catch (error) {
-      if (error.name !== "AbortError") notify(formatError("Delete failed", error), "error");
+      if (error.name !== "AbortError") notifyFailure(this.key, formatError("Delete failed", error));
     }
   }
 
@@ -105,7 +105,7 @@ export class FolderPane {
     const command = callboardCommand("del", this.key, "--prefix");
     const alternative = command && [" If it keeps changing, run: ", h("code", null, command)];
     const text = "Delete failed: the folder has changed. Review it and try again.";
-    notify([text, alternative], "error");
+    notifyFailure(this.key, [text, alternative]);
   }
 
   /** Reports a deletion, with the command that goes back to the revision `before`. */
@@ -119,6 +119,7 @@ export class FolderPane {
       " Keys that had a lease or TTL stay deleted.",
     ];
     const text = count > 0 ? `${formatCount(count, "key")} deleted.` : "The keys were deleted.";
+    dismissNotices(this.key);
     fill(this.note, h("p", null, text, undo));
   }
 

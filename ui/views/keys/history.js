@@ -6,7 +6,7 @@ import { readKey, writeKey } from "../../api/kv.js";
 import { writeAccess } from "../../api/permissions.js";
 import { listTrials } from "../../api/trials.js";
 import { renderDiff } from "../../components/diff.js";
-import { confirmAction, enable, notify } from "../../components/widgets.js";
+import { confirmAction, enable, notify, notifyFailure } from "../../components/widgets.js";
 import { button, fill, h, update } from "../../util/dom.js";
 import { formatSize, formatTime } from "../../util/format.js";
 import { displayKey, displayText } from "../../util/keys.js";
@@ -197,16 +197,14 @@ export class KeyHistory {
       const lease = keepsLease.checked ? current?.lease : null;
       const written = await writeKey(key, earlier.bytes, current ? current.revision : null, lease);
       if (!written) {
-        notify(
-          "Restore failed: another client modified the key. Review it and try again.",
-          "error",
-        );
+        const text = "Restore failed: another client modified the key. Review it and try again.";
+        notifyFailure(key, text);
       } else {
-        notify(`Restored as revision ${written.revision}.`);
+        notify(`Restored as revision ${written.revision}.`, "info", key);
       }
       this.restart();
     } catch (error) {
-      notify(formatError("Restore failed", error), "error");
+      notifyFailure(key, formatError("Restore failed", error));
     }
   }
 }

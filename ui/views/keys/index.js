@@ -123,6 +123,12 @@ export function show(element, route) {
       search.refresh();
       return revision;
     },
+    async refreshOutside(prefix) {
+      await tree.refresh((folder) => view.keyInView(folder), prefix);
+      if (selected.key.startsWith(prefix)) pane.refresh?.();
+      else pane.load?.();
+      if (search.isComplete) search.refresh();
+    },
     apply(changes) {
       tree.apply(changes);
       pane.apply(changes);

@@ -7,7 +7,13 @@ import { writeAccess } from "../../api/permissions.js";
 import { revisionTimes } from "../../api/revisions.js";
 import { highlightNewLines } from "../../components/diff.js";
 import { inspect, renderValue } from "../../components/value.js";
-import { confirmAction, enable, notify } from "../../components/widgets.js";
+import {
+  confirmAction,
+  dismissNotices,
+  enable,
+  notify,
+  notifyFailure,
+} from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatDuration, formatNumber, formatSize, formatTime } from "../../util/format.js";
 import { displayKey } from "../../util/keys.js";
@@ -155,9 +161,11 @@ export class KeyPane {
     const seen = this.current;
     const [file] = await chooseFiles();
     try {
-      if (file && (await replaceWithFile(this.key, file, seen))) notify("Value replaced.");
+      if (file && (await replaceWithFile(this.key, file, seen))) {
+        notify("Value replaced.", "info", this.key);
+      }
     } catch (error) {
-      notify(formatError("Replace failed", error), "error");
+      notifyFailure(this.key, formatError("Replace failed", error));
     }
   }
 
@@ -170,11 +178,11 @@ export class KeyPane {
     ];
     if (!(await confirmAction(`Delete ${displayKey(this.key)}?`, content, "Delete", true))) return;
     try {
-      if (!(await deleteKey(this.key, revision))) {
-        notify("Delete failed: another client modified the key. Review it and try again.", "error");
-      }
+      if (await deleteKey(this.key, revision)) return dismissNotices(this.key);
+      const text = "Delete failed: another client modified the key. Review it and try again.";
+      notifyFailure(this.key, text);
     } catch (error) {
-      notify(formatError("Delete failed", error), "error");
+      notifyFailure(this.key, formatError("Delete failed", error));
     }
   }
 

@@ -1,5 +1,8 @@
 // Watches the visible keys over a single stream and delivers changes in batches, which keeps the
 // page responsive at any write rate. The stream is closed while the page is hidden.
+//
+// Browsers open only six connections to a host, so there is no stream for each folder that a user may
+// read. The keys outside the stream's prefix are polled.
 
 import { watchKeys } from "../../api/client.js";
 import { ancestorsOf } from "../../util/keys.js";
@@ -7,7 +10,7 @@ import { sleep } from "../../util/wait.js";
 
 /** The minimum interval between batches. */
 const BATCH_MILLISECONDS = 300;
-/** How often the visible keys are polled if the user lacks permission to watch them. */
+/** How often the visible keys that the stream does not cover are polled. */
 const POLL_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 1000;
 
@@ -17,9 +20,9 @@ const RETRY_MILLISECONDS = 1000;
  * `refresh()` reloads everything visible and resolves to its revision. It is called initially and
  * whenever changes may have been missed. `apply(changes)` receives each batch. `watched()` returns
  * the key or folder of most interest: if the user cannot read all keys, its outermost readable
- * ancestor is watched.
+ * ancestor is watched, and `refreshOutside(prefix)` is called periodically to reload the rest.
  */
-export function watchChanges({ refresh, apply, watched }) {
+export function watchChanges({ refresh, refreshOutside, apply, watched }) {
   let visible = null; // aborted when the page is hidden
   let batch = [];
   let timer = null;
@@ -55,7 +58,20 @@ export function watchChanges({ refresh, apply, watched }) {
     const either = AbortSignal.any([signal, moved.signal]);
     restart = () => moved.abort();
     followed = prefix;
-    await watchKeys(prefix, since, { isKeysOnly: true, signal: either, handlers });
+    if (prefix !== "") pollOutside(prefix, either);
+    try {
+      await watchKeys(prefix, since, { isKeysOnly: true, signal: either, handlers });
+    } finally {
+      moved.abort();
+    }
+  }
+
+  async function pollOutside(prefix, signal) {
+    for (;;) {
+      await sleep(POLL_MILLISECONDS, signal);
+      if (signal.aborted) return;
+      await refreshOutside(prefix);
+    }
   }
 
   async function run(signal) {

@@ -19,7 +19,7 @@ export class NewKeyPane {
   constructor(element, folder) {
     this.folder = folder;
     this.draftName = `new ${folder}`;
-    const draft = drafts.get(this.draftName);
+    const draft = drafts().get(this.draftName);
     // A folder name that is not valid text cannot be typed, so it becomes a fixed prefix.
     this.prefix = textToKey(displayKey(folder)) === folder ? "" : folder;
     this.initialName = this.prefix ? "" : displayKey(folder);
@@ -88,8 +88,8 @@ export class NewKeyPane {
   saveDraft() {
     const { text } = this.value;
     const [name, ttl, unit] = [this.name.value, this.ttl.value, this.unit.value];
-    if (name === this.initialName && !text && !ttl) drafts.delete(this.draftName);
-    else drafts.set(this.draftName, { name, text, ttl, unit });
+    if (name === this.initialName && !text && !ttl) drafts().delete(this.draftName);
+    else drafts().set(this.draftName, { name, text, ttl, unit });
   }
 
   async discard() {
@@ -97,7 +97,7 @@ export class NewKeyPane {
       !this.value.text ||
       (await confirmAction("Discard the new key?", "Its value will be lost.", "Discard", true));
     if (!isConfirmed) return;
-    drafts.delete(this.draftName);
+    drafts().delete(this.draftName);
     location.hash = folderRoute(this.folder);
   }
 
@@ -132,8 +132,9 @@ export class NewKeyPane {
         );
         return;
       }
-      drafts.delete(this.draftName);
-      notify(`${displayKey(key)} ${written.isConfirmed ? "created" : "exists with this value"}.`);
+      drafts().delete(this.draftName);
+      const outcome = written.isConfirmed ? "created" : "exists with this value";
+      notify(`${displayKey(key)} ${outcome}.`, "info", key);
       location.hash = keyRoute(key);
     } catch (error) {
       fill(this.error, formatError("Create failed", error));

@@ -69,6 +69,11 @@ export class Search {
     this.refresh();
   }
 
+  /** Whether the search has reached the last key, as opposed to being canceled or cut short. */
+  get isComplete() {
+    return !this.next;
+  }
+
   /** Repeats the search after changes may have been missed, unless it is still running. */
   refresh() {
     if (!this.text || this.deleted) return;

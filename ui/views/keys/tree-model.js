@@ -303,16 +303,17 @@ export class KeyTree {
   }
 
   /**
-   * Reloads all expanded folders, each around the key that `keyInView(folder)` returns. Returns the
-   * oldest revision read. The result is not finite if the caller has to retry.
+   * Reloads all expanded folders but `skipped`, each around the key that `keyInView(folder)` returns.
+   * Returns the oldest revision read. The result is not finite if the caller has to retry.
    */
-  async refresh(keyInView, folder = this.root) {
+  async refresh(keyInView, skipped = null, folder = this.root) {
     const from = keyInView(folder);
     await this.load(folder, from && keyBefore(from));
     if (folder.error) return isTemporary(folder.error) ? NaN : Infinity;
     let oldest = folder.revision;
     for (const item of folder.items) {
-      if (item.isOpen) oldest = Math.min(oldest, await this.refresh(keyInView, item));
+      if (item.key === skipped) continue;
+      if (item.isOpen) oldest = Math.min(oldest, await this.refresh(keyInView, skipped, item));
       else item.items &&= null; // reloaded when it is next expanded
     }
     this.removeMarksSoon();

@@ -1,4 +1,4 @@
-// The Services view: the registered services next to the instances of the selected one.
+// The Services view: the registered services and the drains, next to the instances of the selected one.
 
 import { formatError } from "../../api/errors.js";
 import { writeAccess } from "../../api/permissions.js";
@@ -9,7 +9,7 @@ import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatDuration, formatNumber } from "../../util/format.js";
 import { displayKey, displayText, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute, routeTo } from "../../util/routes.js";
-import { drainButtons } from "./drain.js";
+import { drainButtons, followDrains, resumeButton } from "./drain.js";
 import { follow } from "./follow.js";
 import { followTtls } from "./ttls.js";
 
@@ -65,16 +65,22 @@ class ServicesView {
     this.instances = null;
     this.ttls = null; // by key; `null` until they are followed
     this.access = null;
-    this.serviceFilter = searchField("Filter services", () => this.drawServices());
+    this.drains = null; // `null` until they are followed
+    this.drainsError = null;
+    this.serviceFilter = searchField("Filter services", () => {
+      this.drawServices();
+      this.drawDrains();
+    });
     this.instanceFilter = searchField("Filter instances", () => this.drawInstances());
     this.list = h("nav", { class: "service-list", "aria-label": "Services" });
+    this.drainList = h("section", { class: "drain-list", "aria-label": "Drains", hidden: true });
     this.title = h("h1", { id: "service-title" });
     this.summary = h("span", { class: "muted" });
     this.header = h("header", null, this.title, this.summary, this.instanceFilter);
     this.body = h("div");
     fill(
       element,
-      h("section", { class: "services-side" }, this.serviceFilter, this.list),
+      h("section", { class: "services-side" }, this.serviceFilter, this.list, this.drainList),
       h("section", { class: "service-detail", "aria-label": "Instances" }, this.header, this.body),
     );
     this.services = new LiveResult("/services", () => this.draw());
@@ -97,12 +103,45 @@ class ServicesView {
   draw() {
     const first = this.services.json && listedServices(this.services.json)[0];
     if (this.name === null && first) this.select(textToKey(first.name));
+    if (this.services.json && !this.drains) this.followDrains(this.services.json.prefix);
     this.drawServices();
     this.drawInstances();
     writeAccess().then((access) => {
       this.access = access;
       this.drawInstances();
+      this.drawDrains();
     });
+  }
+
+  followDrains(prefix) {
+    this.drains = [];
+    followDrains(textToKey(prefix), this.services.stop.signal, {
+      onResult: (drains) => {
+        [this.drains, this.drainsError] = [drains, null];
+        this.drawDrains();
+      },
+      onError: (error) => {
+        if (error.status !== 0) [this.drains, this.drainsError] = [[], error];
+        this.drawDrains();
+      },
+    });
+  }
+
+  drawDrains() {
+    const { drains, drainsError: error } = this;
+    this.drainList.hidden = !drains?.length && !error;
+    const matches = filter(drains ?? [], this.serviceFilter, ({ subject }) => subject);
+    const item = (drain) =>
+      h("li", null, h("span", null, drain.subject), resumeButton(drain, this.access));
+    update(
+      this.drainList,
+      h("h2", null, "Drains"),
+      h("p", { class: "muted" }, "A drain stays in force after its instances have stopped."),
+      h("ul", null, matches.slice(0, ROWS_MAX).map(item)),
+      error
+        ? h("p", { class: "error", role: "alert" }, formatError("Failed to load", error))
+        : countNote(matches.length, "drains"),
+    );
   }
 
   drawServices() {

@@ -112,11 +112,6 @@ function trimPartialCharacter(bytes) {
 /** The most recent changes, oldest first. */
 export class ChangeLog {
   constructor() {
-    this.clear();
-  }
-
-  /** Removes all changes. */
-  clear() {
     this.changes = [];
     this.characters = 0;
     this.count = 0; // includes dropped changes

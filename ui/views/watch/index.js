@@ -2,12 +2,16 @@
 //
 // The route sets the starting point: `#/watch/app/?since=10m` (or `30s`, `2h`, `1d`), `?since=1234`
 // (after that revision) or `?since=all` (the entire retained history).
+//
+// The last watch outlives the view and an expired token. It continues from its position when the user
+// returns, so the list includes the changes in between.
 
 import { ApiError, getJson, keyUrl, watchKeys } from "../../api/client.js";
 import { formatError, isTemporary } from "../../api/errors.js";
 import { readablePrefixes } from "../../api/permissions.js";
 import { isQuorumError, isReadingLocally } from "../../api/quorum.js";
 import { firstRevision, readTimes, revisionAt } from "../../api/revisions.js";
+import { perUser } from "../../api/session.js";
 import { copyText } from "../../components/clipboard.js";
 import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatNumber, formatTime } from "../../util/format.js";
@@ -34,11 +38,35 @@ const RETRY_MILLISECONDS = 2000;
 /** How long copying waits for the times of the changes. */
 const COPY_MILLISECONDS = 3000;
 
+const kept = perUser(() => ({ watch: null }));
+
 /** Renders the view into `element`. */
 export function show(element, route) {
   const view = new WatchView(element);
-  view.open(route);
-  return { update: (route) => view.open(route), close: () => view.close() };
+  view.open(chooseWatch(route, kept().watch));
+  return {
+    update: (route) => view.open(chooseWatch(route, null)),
+    close: () => view.close(),
+  };
+}
+
+/**
+ * Returns the watch for a route. `last` is the watch that was open when the user left the view. The
+ * link back to the view has the key that is selected in the Keys view and no starting point, so a
+ * watch of a narrower or wider prefix starts where the last one did.
+ */
+function chooseWatch({ key, parameters }, last) {
+  const since = parameters.get("since");
+  if (last?.key === key && (since ?? last.start) === last.start) return last;
+  const overlaps = last && (key.startsWith(last.key) || last.key.startsWith(key));
+  return {
+    key,
+    start: since ?? (overlaps ? String(last.origin ?? last.start) : ""),
+    origin: null, // the revision to which `start` was resolved
+    position: null, // the revision up to which all changes have been received
+    notes: new Map(), // by topic
+    log: new ChangeLog(),
+  };
 }
 
 /** Fails immediately instead of at the timeout of a request that needs a quorum. */
@@ -48,7 +76,6 @@ function requireQuorum() {
 
 class WatchView {
   constructor(element) {
-    this.log = new ChangeLog();
     this.folder = h("input", {
       name: "folder",
       class: "mono",
@@ -56,6 +83,7 @@ class WatchView {
       autocapitalize: "off",
       autocomplete: "off",
       placeholder: "all keys",
+      oninput: () => this.draw(),
     });
     this.since = h("select", { name: "since", onchange: () => this.navigate() });
     this.text = h("input", {
@@ -109,11 +137,13 @@ class WatchView {
     );
   }
 
-  /** Starts watching the prefix in the route. */
-  open({ key, parameters }) {
-    this.key = key;
-    this.start = parameters.get("since") ?? "";
-    this.folder.value = displayKey(key);
+  /** Starts or continues a watch. */
+  open(watch) {
+    kept().watch = watch;
+    this.watch = watch;
+    ({ key: this.key, start: this.start, notes: this.notes, log: this.log } = watch);
+    history.replaceState(history.state, "", this.routeSince(this.start));
+    this.folder.value = displayKey(this.key);
     const label = REVISION.test(this.start) ? `revision ${formatNumber(this.start)}` : this.start;
     const starts = Object.hasOwn(STARTS, this.start) ? STARTS : { ...STARTS, [this.start]: label };
     fill(
@@ -121,10 +151,7 @@ class WatchView {
       Object.entries(starts).map(([value, text]) => h("option", { value }, text)),
     );
     this.since.value = this.start;
-    this.position = null; // the revision up to which all changes have been received
-    this.notes = new Map(); // by topic
-    this.log.clear();
-    this.countDrawn = 0;
+    this.needsTimes = true;
     this.frozen = null;
     this.connect();
   }
@@ -152,7 +179,7 @@ class WatchView {
 
   /** Navigates to the route that the form describes. If that is the current one, retries it. */
   navigate() {
-    const isSameKey = this.folder.value === displayKey(this.key);
+    const isSameKey = !this.isPrefixEdited;
     if (isSameKey && this.since.value === this.start) {
       if (!this.isLive) this.connect();
       return;
@@ -171,12 +198,14 @@ class WatchView {
   /** Streams changes until `signal` is aborted or a permanent error occurs. */
   async run(signal) {
     this.setState("Connecting…");
+    const { watch } = this;
     let hasGap = false;
     while (!signal.aborted) {
       try {
-        if (hasGap) this.position = await this.skipGap(signal);
+        if (hasGap) watch.position = await this.skipGap(watch.position, signal);
         hasGap = false;
-        this.position ??= await this.resolveStart(signal);
+        watch.origin ??= await this.resolveStart(signal);
+        watch.position ??= watch.origin;
         await this.followWhileVisible(signal);
       } catch (error) {
         if (signal.aborted) return;
@@ -214,12 +243,13 @@ class WatchView {
 
   /** Waits until the tab is visible, and then streams changes until it is hidden. */
   async followWhileVisible(signal) {
+    const { watch } = this;
     await waitUntilVisible(signal);
     const hidden = new AbortController();
     const either = AbortSignal.any([signal, hidden.signal]);
     document.addEventListener("visibilitychange", () => hidden.abort(), { signal: either });
     const add = (type) => (data) => {
-      this.log.add(new Change(type, data));
+      watch.log.add(new Change(type, data));
       this.needsTimes = true;
       this.redraw();
     };
@@ -230,10 +260,10 @@ class WatchView {
       current: () => this.setState("Live", "good"),
       put: add("put"),
       delete: add("delete"),
-      progress: (revision) => (this.position = revision),
+      progress: (revision) => (watch.position = revision),
     };
     try {
-      await watchKeys(this.key, this.position, { signal: either, handlers });
+      await watchKeys(watch.key, watch.position, { signal: either, handlers });
     } finally {
       hidden.abort();
     }
@@ -244,15 +274,15 @@ class WatchView {
     return (await getJson(keyUrl(this.key, "prefix&keys_only&limit=1"), { signal })).revision;
   }
 
-  /** Returns the revision after which the history continues, if it does not from the position. */
-  async skipGap(signal) {
+  /** Returns the revision after which the history continues, if it does not from `position`. */
+  async skipGap(position, signal) {
     const latest = await this.latestRevision(signal);
-    if (latest < this.position) {
+    if (latest < position) {
       this.note("restore", `The store is back at revision ${formatNumber(latest)}.`);
       return latest;
     }
     requireQuorum();
-    const compacted = Math.max(this.position, (await firstRevision(latest, signal)) - 1);
+    const compacted = Math.max(position, (await firstRevision(latest, signal)) - 1);
     const revision = formatNumber(compacted);
     // A restore raises the revision and compacts the history, so it looks like any other gap.
     this.note(
@@ -260,7 +290,7 @@ class WatchView {
       `Changes up to revision ${revision} may be missing: they were compacted. ` +
         "If the cluster was restored, the listed changes before that may have been undone.",
     );
-    if (compacted === this.position) await sleep(RETRY_MILLISECONDS, signal);
+    if (compacted === position) await sleep(RETRY_MILLISECONDS, signal);
     signal.throwIfAborted();
     return compacted;
   }
@@ -335,6 +365,23 @@ class WatchView {
     return this.connection.level === "good";
   }
 
+  /** Whether the field has another prefix than the one that is being watched. */
+  get isPrefixEdited() {
+    const { value } = this.folder;
+    return value !== displayKey(this.key) && textToKey(value) !== this.key;
+  }
+
+  /** Returns the parts of the status. "Live" appears only if the list follows what the form says. */
+  statusParts() {
+    const listed = this.key ? `under ${displayKey(this.key)}` : "to all keys";
+    const warnings = [
+      this.frozen && this.connection.level !== "error" && "Paused",
+      this.isPrefixEdited && `Press Enter to watch this prefix. The list has changes ${listed}.`,
+    ].filter(Boolean);
+    const parts = warnings.map((text) => ({ text, level: "warning" }));
+    return this.isLive && parts.length > 0 ? parts : [this.connection, ...parts];
+  }
+
   setState(text, level = "muted") {
     this.connection = { text, level };
     this.draw();
@@ -368,8 +415,10 @@ class WatchView {
       ? `Resume${waiting > 0 ? ` (${formatNumber(waiting)} new)` : ""}`
       : "Pause";
     this.pauseButton.classList.toggle("primary", Boolean(this.frozen));
-    const { text, level } = this.frozen ? { text: "Paused", level: "warning" } : this.connection;
-    update(this.state, h("span", { class: level }, text));
+    update(
+      this.state,
+      this.statusParts().map(({ text, level }) => h("span", { class: level }, text)),
+    );
     update(
       this.counts,
       (this.isLive || count > 0) && h("span", null, formatCount(count, "change")),
@@ -382,7 +431,7 @@ class WatchView {
 
   /** Returns the placeholder for an empty list. */
   emptyText() {
-    if (!this.isLive) return "";
+    if (!this.isLive || this.isPrefixEdited) return "";
     if (this.log.changes.length > 0) return "No changes match the filter.";
     const earlier = h(
       "a",
