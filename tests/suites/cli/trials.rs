@@ -1,9 +1,16 @@
 //! Trials, in which the cluster holds a deployment, and the health checks that decide them.
 
-use std::{fs, net::TcpListener};
+use std::{
+    fs,
+    net::TcpListener,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+    },
+};
 
 use rustix::process::Signal;
-use test_support::{cluster::Cluster, http::Request, process::Process};
+use test_support::{cluster::Cluster, gate, http::Request, process::Process};
 
 use crate::{
     deployments::{
@@ -152,11 +159,29 @@ fn a_job_that_starts_during_an_outage_does_not_overwrite_a_later_change() {
     let _connection = silent.accept().unwrap();
     job.signal(Signal::STOP);
     expect(&server, "del /app/color", 0, &[]);
+
+    // The outage of a second job begins after it has listed the trials of its key.
+    let (requests, is_over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let (counter, has_ended) = (Arc::clone(&requests), Arc::clone(&is_over));
+    let stalling = gate::start(server.client_addr().to_string(), move |chunk| {
+        String::from_utf8_lossy(chunk).contains("\n\t/app/size")
+            && counter.fetch_add(1, SeqCst) > 0
+            && !has_ended.load(SeqCst)
+    });
+    let line = "put /app/size 2 --applied-by=1 --timeout=1s --command-timeout=1m";
+    let mut stalled = prepared(BINARY, &server, &words(line));
+    let log = server.dir().join("stalled.log");
+    let mut stalled = Process::spawn_logged(stalled.env("ETCDCTL_ENDPOINTS", stalling), log);
+    eventually(|| (requests.load(SeqCst) > 1).then_some(()).ok_or("the key has not been read"));
+    expect(&server, "put /app/size 3", 0, &[]);
+
     expect(&server, "put /timer 1 --ttl=3", 0, &[]);
     eventually(|| expect(&server, "get /timer", 0, &[]).is_empty().then_some(()).ok_or("exists"));
     job.signal(Signal::CONT);
+    is_over.store(true, SeqCst);
     expect_end(&mut job, 1, "/app/color was modified concurrently");
-    assert_eq!(folder(&server), "size 1");
+    expect_end(&mut stalled, 1, "/app/size was modified concurrently");
+    assert_eq!(folder(&server), "size 3");
 }
 
 /// Is healthy unless its color is `sick`, or the file `broken` exists.

@@ -6,6 +6,7 @@ use std::{
     io::{self, IsTerminal as _},
     ops::RangeInclusive,
     path::Path,
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -90,7 +91,7 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     let DeploymentArgs { wait_for_watchers, options, .. } = args.deployment;
     if let Some(policy) = args.deployment.policy() {
         let scope = Scope::Folder(wanted.watched_folder()?);
-        return Box::pin(deploy(context, policy, scope, wanted)).await;
+        return Box::pin(deploy(context, policy, scope, wanted, Instant::now())).await;
     }
     let changes =
         if args.dry_run { wanted.find_changes().await? } else { wanted.find_writes().await? };

@@ -5,6 +5,7 @@ use std::{
     io::{self, IsTerminal as _, Read as _},
     ops::RangeInclusive,
     slice,
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -113,6 +114,7 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     }
     let is_callboard = !context.global.is_etcdctl;
     let mut request = args.request(is_callboard, || read_value(context.is_interactive()))?;
+    let started = Instant::now();
     match args.ttl {
         Some(..=0) => return Err(CommandError::arguments("--ttl must be at least 1 second")),
         Some(_) if request.lease != 0 || request.ignore_lease => {
@@ -131,7 +133,7 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     if let Some(policy) = args.deployment.policy() {
         let scope = Scope::Key(put.request.key.clone());
         let change = DeployedPut { put, reverts: policy.reverts, current: None, response: None };
-        return Box::pin(deploy(context, policy, scope, change)).await;
+        return Box::pin(deploy(context, policy, scope, change, started)).await;
     }
     let wait = if args.deployment.wait_for_watchers {
         Some(DeliveryWait::before_write(context, args.deployment.options, &keys).await?)

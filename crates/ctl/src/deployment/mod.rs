@@ -75,13 +75,14 @@ pub(crate) trait Change {
 }
 
 /// Writes `change`, and waits for the named watchers of `scope`. Reports the outcome on standard error.
+/// The command has sent no request before `started`.
 pub(crate) async fn deploy(
     context: &Context,
     policy: Policy,
     scope: Scope,
     change: impl Change,
+    started: Instant,
 ) -> Result<(), CommandError> {
-    let started = Instant::now();
     let (client, trial) = (ActivityClient::new(context).await?, TrialClient::new(context));
     let (selection, range) = match scope {
         Scope::Key(key) => (key_parameter(&key), RangeRequest { key, ..RangeRequest::default() }),
@@ -224,8 +225,13 @@ impl<C: Change> Executor<'_, C> {
         let revision_of =
             |listing: &ListTrialsResponse| listing.header.unwrap_or_default().revision;
         let before = list_trials(context, &self.range, i64::MAX).await?;
-        if self.since.is_none() && self.started.elapsed() > LATE_START {
-            self.since = trial::revision_at_start(context, &self.range, self.started).await?;
+        if self.since.is_none() {
+            let mut at_start = None;
+            if self.started.elapsed() > LATE_START {
+                at_start = trial::revision_at_start(context, &self.range, self.started).await?;
+            }
+            // If that request was delayed, its result is too recent.
+            self.since = at_start.into_iter().chain(before.as_ref().map(revision_of)).min();
         }
         (self.kind, self.keys) = self.change.plan(rewrites).await?;
         let began = match &before {
@@ -233,8 +239,10 @@ impl<C: Change> Executor<'_, C> {
             None => self.keys.revision(context).await?,
         };
         let since = *self.since.get_or_insert(began);
+        // An outage can also begin between the first request and the read of the keys.
+        let is_late = since != began || self.started.elapsed() > LATE_START;
         let mut later_changes = Vec::new();
-        if since != began && !self.keys.changes.is_empty() {
+        if is_late && !self.keys.changes.is_empty() {
             later_changes = self.keys.changes_since(context, &self.range, since).await?;
         }
         // The trials are listed last, so that none is missed whose values the plan has read.
@@ -249,7 +257,7 @@ impl<C: Change> Executor<'_, C> {
         later_changes.retain(|(_, revision)| !reverted.contains(revision));
         Ok(Plan {
             kind: self.kind,
-            started: (since != began).then_some(since),
+            started: is_late.then_some(since),
             later_changes,
             began,
             revision: revision_of(&listing).max(began),

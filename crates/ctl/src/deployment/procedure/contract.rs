@@ -123,7 +123,7 @@ pub enum PlanKind {
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub kind: PlanKind,
-    /// The revision of the store at the job's start, if that differs from `began`.
+    /// The revision of the store at the job's start, if the keys may have been read much later.
     pub started: Option<i64>,
     /// The changes to the keys of `changed` since then, without those that have been reverted.
     pub later_changes: Vec<(Bytes, i64)>,
