@@ -3,7 +3,7 @@
 //! last event is, and sending an event needs no bookkeeping for other watchers.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Bound::{Included, Unbounded},
     sync::Arc,
     time::Duration,
@@ -161,6 +161,7 @@ pub fn report(
             }
         }
     });
+    remove_earlier_addresses(&mut entries, now);
     let state = &*current(); // now, so that it is as new as the start of every valid watcher
     let confirmed = named.iter().filter_map(|(_, confirmed, _)| *confirmed);
     let sent = entries.iter().map(|(_, sent, _)| *sent);
@@ -193,10 +194,7 @@ pub fn report(
         report.behind += usize::from(is_behind);
         let (id, fingerprint) = (watcher.id, watcher.fingerprint);
         if is_long_poll {
-            let open_seconds = watcher.open_time(ended.unwrap_or(now)).seconds_at(now);
-            let has_gap = watcher.present_since > watcher.created;
-            let polls = Polls::new(open_seconds, now - watcher.created, has_gap);
-            report.polls.entry(fingerprint).or_default().add(polls);
+            report.polls.entry(fingerprint).or_default().add(entry.polls(now));
         }
         if let Some(ended) = ended {
             let seconds = (now - *ended).as_secs_f64();
@@ -234,6 +232,25 @@ pub fn report(
     });
     report.page = page.collect();
     Ok(report)
+}
+
+/// Removes the entries that a named poller has left behind when its address changed. If several pollers
+/// share the name, each address is one of them.
+fn remove_earlier_addresses(entries: &mut Vec<(bool, Revision, Entry)>, now: Instant) {
+    let (mut latest, mut shared) = (BTreeMap::new(), BTreeSet::new());
+    for (_, _, entry) in entries.iter() {
+        let Some(origin) = entry.watcher.origin() else { continue };
+        let poll = (entry.watcher.started, origin);
+        let known = latest.entry(entry.watcher.fingerprint).or_insert(poll);
+        *known = poll.max(*known);
+        shared.extend(entry.is_name_shared(now).then_some(entry.watcher.fingerprint));
+    }
+    entries.retain(|(_, _, Entry { watcher, ended, .. })| {
+        let is_followed = latest.get(&watcher.fingerprint).is_some_and(|&(started, origin)| {
+            watcher.origin() != Some(origin) && ended.is_some_and(|ended| ended <= started)
+        });
+        !is_followed || shared.contains(&watcher.fingerprint)
+    });
 }
 
 /// Decides what the requests of named watchers say about the query's change. Each comes with whether

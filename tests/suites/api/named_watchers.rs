@@ -296,14 +296,28 @@ fn a_poller_does_not_confirm_for_one_with_the_same_name_at_another_address() {
         };
         assert!(poll(SETTLE, || (open() == count).then_some(())).is_some());
     };
-    put(addr, "/kv/a", "1");
-    let _first = [poll_from("10.0.0.1", 2), poll_from("10.0.0.2", 2)];
+    // These polls do not overlap, so they may be those of one poller whose address changes.
+    for (address, since) in [("10.0.0.2", 1), ("10.0.0.1", 2)] {
+        let _poll = poll_from(address, since);
+        wait_for_open_polls(1);
+        expect(addr, &format!("revision={since}"), "w=applied");
+        assert_eq!(json_of(&get(addr, "/watchers"))["watchers"].as_array().unwrap().len(), 1);
+        put(addr, "/kv/a", "1");
+        wait_for_open_polls(0);
+    }
+    let _first = poll_from("10.0.0.1", 3);
+    wait_for_open_polls(1);
+    let _second = poll_from("10.0.0.2", 3);
     wait_for_open_polls(2);
     put(addr, "/kv/a", "2");
     wait_for_open_polls(0);
-    let _quick = poll_from("10.0.0.1", 3);
+    let _quick = poll_from("10.0.0.1", 4);
     wait_for_open_polls(1);
-    assert_eq!(states_in(&get(addr, "/watchers?revision=3")), "w=pending");
-    let _slow = poll_from("10.0.0.2", 3);
-    expect(addr, "revision=3", "w=applied");
+    assert_eq!(states_in(&get(addr, "/watchers?revision=4")), "w=pending");
+    // A poller that arrives from another member does not take the place of the slow one.
+    let _moved = poll_from("10.0.0.3", 4);
+    wait_for_open_polls(2);
+    assert_eq!(states_in(&get(addr, "/watchers?revision=4")), "w=pending");
+    let _slow = poll_from("10.0.0.2", 4);
+    expect(addr, "revision=4", "w=applied");
 }

@@ -4,8 +4,8 @@
 //! processes can run the same loop. Only the latest request of each process counts, and a watcher has
 //! applied a change once all of its processes have, in all loops.
 //!
-//! Commands name their process. Pollers do not, so two of them are told apart only if their polls
-//! have been open at the same time.
+//! Commands name their process. Pollers do not, and one poller's address can change, as behind a TCP
+//! load balancer. Addresses therefore tell pollers apart only if polls have been open at the same time.
 
 mod request;
 
@@ -16,6 +16,7 @@ use callboard_common::named_watchers::{
 };
 
 pub use self::request::{NamedRequest, Sighting};
+use super::shared_identity::Polls;
 
 /// Counts each name once, and lists the first `limit`. A process that has disappeared within `wait`
 /// may have crashed on the change.
@@ -74,14 +75,8 @@ fn latest_of_each_process(requests: Vec<NamedRequest>) -> Vec<NamedRequest> {
 
 /// Selects among the requests of one loop that name no process.
 fn latest_of_each_poller(requests: Vec<NamedRequest>) -> Vec<NamedRequest> {
-    let (mut stops, mut polls): (Vec<_>, Vec<_>) =
-        requests.into_iter().partition(|it| it.is_stopped);
-    let later = |a: usize, b: usize| if polls[b].supersedes(&polls[a]) { b } else { a };
-    if let Some(index) = (0..polls.len()).reduce(later) {
-        let latest = polls.swap_remove(index);
-        polls.retain(|other| latest.overlaps(other));
-        polls.push(latest);
-    }
+    let (mut stops, polls): (Vec<_>, Vec<_>) = requests.into_iter().partition(|it| it.is_stopped);
+    let mut polls = without_superseded(polls);
     let is_closed = |poll: &NamedRequest| poll.watcher.absence == Some(AbsenceKind::Closed);
     let count = polls.len();
     stops.sort_by(|a, b| b.age_seconds.total_cmp(&a.age_seconds));
@@ -101,6 +96,42 @@ fn latest_of_each_poller(requests: Vec<NamedRequest>) -> Vec<NamedRequest> {
     polls.retain(|other| other.watcher.is_there());
     polls.extend(latest.or(stops.pop()));
     polls
+}
+
+/// Removes the polls of one loop that a later poll of the same client has followed. The latest poll comes
+/// last.
+fn without_superseded(mut polls: Vec<NamedRequest>) -> Vec<NamedRequest> {
+    let later = |a: usize, b: usize| if polls[b].supersedes(&polls[a]) { b } else { a };
+    let Some(index) = (0..polls.len()).reduce(later) else { return polls };
+    let mut latest_by_origin = BTreeMap::new();
+    if has_namesakes(&polls, polls[index].origin) {
+        for (position, poll) in polls.iter().enumerate().filter(|(_, it)| it.origin.is_some()) {
+            let latest = latest_by_origin.entry(poll.origin).or_insert(position);
+            *latest = later(*latest, position);
+        }
+        latest_by_origin.remove(&polls[index].origin);
+    }
+    let is_current = |(position, poll): &(usize, &NamedRequest)| {
+        let latest = latest_by_origin.get(&poll.origin).copied().unwrap_or(index);
+        *position != index && (*position == latest || polls[latest].overlaps(poll))
+    };
+    let others = polls.iter().enumerate().filter(is_current);
+    let mut current: Vec<_> = others.map(|(_, poll)| poll.clone()).collect();
+    current.push(polls.swap_remove(index));
+    current
+}
+
+/// Whether the polls of one loop cannot all have come from the poller at `origin`.
+fn has_namesakes(polls: &[NamedRequest], origin: Option<u64>) -> bool {
+    let (own, others): (Vec<_>, Vec<_>) = polls.iter().partition(|poll| poll.origin == origin);
+    // The total also covers the polls that a member has replaced with later ones.
+    let mut total = Polls::default();
+    for part in polls.iter().filter_map(|poll| poll.polls) {
+        total.add(part);
+    }
+    polls.iter().any(|poll| poll.is_name_shared)
+        || total.are_of_several_clients()
+        || others.iter().any(|other| own.iter().any(|poll| poll.overlaps(other)))
 }
 
 /// Returns whether all processes of one loop have left, and the request that speaks for them.

@@ -9,7 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     command::KeyRange,
-    service::watchers::confirmation::{Confirmation, ProcessExit},
+    service::watchers::{
+        confirmation::{Confirmation, ProcessExit},
+        shared_identity::Polls,
+    },
     types::Revision,
 };
 
@@ -30,6 +33,10 @@ pub struct Sighting<'a> {
     pub fingerprint: u64,
     /// A hash of the client's address, if it is a poller.
     pub origin: Option<u64>,
+    /// Its polls on this member, if it is a poller.
+    pub polls: Option<Polls>,
+    /// Whether the member has recently had a poll with the same name open for another address.
+    pub is_name_shared: bool,
     /// The last revision that an earlier request has confirmed, if the member knows one.
     pub applied: Option<Revision>,
     /// The beginning of the request.
@@ -52,6 +59,12 @@ pub struct NamedRequest {
     /// A hash of the client's address, if it is a poller. Release 0.10.0 omits it.
     #[serde(default)]
     pub(super) origin: Option<u64>,
+    /// See [`Sighting::polls`]. Release 0.10.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) polls: Option<Polls>,
+    /// See [`Sighting::is_name_shared`]. Release 0.10.0 omits it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_name_shared: bool,
     /// The time since the request began.
     pub(super) age_seconds: f64,
     pub watcher: NamedWatcher,
@@ -120,6 +133,8 @@ impl NamedRequest {
         let mut request = NamedRequest {
             fingerprint: sighting.fingerprint,
             origin: sighting.origin,
+            polls: sighting.polls,
+            is_name_shared: sighting.is_name_shared,
             age_seconds: sighting.started.as_secs_f64(),
             watcher,
             quoted: Vec::new(),
@@ -161,7 +176,7 @@ impl NamedRequest {
     pub fn without_verdict(self) -> NamedRequest {
         let NamedWatcher { name, user, absence, absent_seconds, .. } = self.watcher;
         let watcher = NamedWatcher { name, user, absence, absent_seconds, ..<_>::default() };
-        NamedRequest { watcher, ..self }
+        NamedRequest { watcher, polls: None, ..self }
     }
 
     /// Returns what this request says after its member has not been heard from for `silence`. `None` once
@@ -220,12 +235,6 @@ impl NamedRequest {
 
     /// Whether the clients of two requests have had requests open at the same time.
     pub(super) fn overlaps(&self, other: &NamedRequest) -> bool {
-        // Otherwise, the member would have continued one entry with the polls from both addresses.
-        if self.watcher.member == other.watcher.member
-            && self.origin.zip(other.origin).is_some_and(|(own, other)| own != other)
-        {
-            return true;
-        }
         let period = |request: &NamedRequest| {
             (request.present_seconds.max(request.age_seconds), request.absent_seconds())
         };

@@ -36,7 +36,8 @@ fn stopped(process: u64, seconds: f64) -> NamedRequest {
 
 /// Combines the requests in both orders, during a wait of 30 seconds.
 #[track_caller]
-fn check(case: &str, mut requests: [NamedRequest; 2], expected: &[Verdict]) {
+fn check(case: &str, requests: impl Into<Vec<NamedRequest>>, expected: &[Verdict]) {
+    let mut requests: Vec<_> = requests.into();
     for _ in 0..2 {
         let named = combine(requests.clone(), 10, Duration::from_secs(30));
         let states: Vec<Verdict> = named.watchers.iter().map(|watcher| watcher.state).collect();
@@ -75,6 +76,34 @@ fn pollers_with_one_name_are_told_apart_if_their_polls_have_overlapped() {
         ("one is busy for longer", [ended(Pending, 9.0, 5.0), slow.clone()], Pending),
         ("a visit to another member", [ended(Pending, 5.0, 2.0), slow], Applied),
         ("a half-open poll", [ended(Pending, 40.0, 11.0), quick], Applied),
+    ];
+    for (case, requests, expected) in cases {
+        check(case, requests, &[expected]);
+    }
+}
+
+#[test]
+fn an_address_identifies_a_poller_once_polls_with_its_name_have_overlapped() {
+    let from = |origin, request| NamedRequest { origin: Some(origin), ..request };
+    let slow = || from(1, ended(Pending, 20.0, 5.0));
+    let quick = || from(2, open(Applied, 2.0));
+    let earlier = || from(2, ended(Pending, 20.0, 5.0));
+    let returned = NamedRequest { earlier_presence: Some((20.0, 5.0)), ..open(Applied, 0.5) };
+    let open_for = |seconds, request| {
+        let polls = Some(Polls::new(seconds, Duration::from_secs(20), true));
+        NamedRequest { polls, ..request }
+    };
+    let cases = [
+        ("the quick one has moved", vec![slow(), earlier(), quick()], Pending),
+        ("the slow one has returned", vec![from(1, returned), earlier(), quick()], Applied),
+        ("both have moved", vec![slow(), earlier(), quick(), from(1, open(Applied, 3.0))], Applied),
+        (
+            "the quick one has paused",
+            vec![open_for(11.0, slow()), open_for(14.0, quick())],
+            Pending,
+        ),
+        ("on one member", vec![NamedRequest { is_name_shared: true, ..slow() }, quick()], Pending),
+        ("one with two addresses", vec![open_for(11.0, slow()), open_for(2.0, quick())], Applied),
     ];
     for (case, requests, expected) in cases {
         check(case, requests, &[expected]);

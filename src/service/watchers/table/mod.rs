@@ -30,7 +30,7 @@ pub use self::guard::WatcherGuard;
 use super::{
     confirmation::Confirmation,
     named::{self, NamedRequest, Sighting},
-    shared_identity::OpenTime,
+    shared_identity::{OpenTime, Polls},
 };
 use crate::{
     command::KeyRange,
@@ -55,7 +55,7 @@ const ENTRY_BYTES: usize = 512;
 const POLL_GAP_MAX: Duration = Duration::from_secs(1);
 /// The number of entries that are copied or removed each time the table is locked.
 const CHUNK_ENTRIES: usize = 1024;
-/// The most entries with its name among which a poller's own is searched for.
+/// The most entries with a poller's name whose addresses are compared with its own.
 const NAMESAKES_MAX: usize = 64;
 
 /// Which changes to its keys a watcher receives.
@@ -151,7 +151,7 @@ impl Watcher {
     }
 
     /// Returns a hash of where a named poller is. `None` for a command, which names its process.
-    fn origin(&self) -> Option<u64> {
+    pub fn origin(&self) -> Option<u64> {
         self.confirmation.as_ref().filter(|it| it.process.is_none() && !it.is_stop)?;
         let ClientKey { address, forwarded_for, .. } = &*self.client;
         let mut hasher = DefaultHasher::new();
@@ -211,9 +211,23 @@ pub struct Entry {
     pub ended: Option<Instant>,
     /// Whether the member has ended the request with a response, rather than the client by closing it.
     has_response: bool,
+    /// When a named poller last got a response while another address had a poll with its name open.
+    name_shared_at: Option<Instant>,
 }
 
 impl Entry {
+    /// Whether a poller at another address has recently had a poll with the same name open.
+    pub fn is_name_shared(&self, now: Instant) -> bool {
+        self.name_shared_at.is_some_and(|at| now - at < RETENTION)
+    }
+
+    /// Describes its long polls.
+    pub fn polls(&self, now: Instant) -> Polls {
+        let watcher = &self.watcher;
+        let open_seconds = watcher.open_time(self.ended.unwrap_or(now)).seconds_at(now);
+        Polls::new(open_seconds, now - watcher.created, watcher.present_since > watcher.created)
+    }
+
     /// Whether a named watcher has a change that it has not reported on. A rejection in a `Confirm`
     /// call stands until the next verdict.
     pub fn is_busy(&self) -> bool {
@@ -230,11 +244,14 @@ impl Entry {
     pub fn sighting(&self, now: Instant) -> Option<Sighting<'_>> {
         let watcher = &self.watcher;
         let kind = if self.has_response { AbsenceKind::BetweenPolls } else { AbsenceKind::Closed };
+        let origin = watcher.origin();
         Some(Sighting {
             confirmation: watcher.confirmation.as_ref()?,
             user: &watcher.client.user,
             fingerprint: watcher.name_fingerprint,
-            origin: watcher.origin(),
+            origin,
+            polls: origin.map(|_| self.polls(now)),
+            is_name_shared: self.is_name_shared(now),
             applied: watcher.applied,
             started: now - watcher.started,
             created: now - watcher.created,
@@ -289,7 +306,8 @@ impl Entries {
 
     /// Returns the previous poll of a client, whose entry the caller must replace. Processes on one
     /// host can have the same fingerprint, so the poll that ended closest to `after` is the most
-    /// likely one. A named poller takes the entry of another address only if it has none of its own.
+    /// likely one. A named poller takes the entry of another address only if that client has closed its
+    /// poll, because a client with a response may still be acting on it.
     fn take_previous(&mut self, poll: &Watcher, after: Option<Revision>) -> Option<Entry> {
         let fingerprint = poll.fingerprint;
         let from_origin = |origin: u64| {
@@ -305,9 +323,11 @@ impl Entries {
             let range = (fingerprint, Revision(0), 0)..=(fingerprint, revision, u64::MAX);
             self.between_polls.range(range).next_back().map(|(_, _, id)| *id)
         };
-        let own = poll.origin().and_then(from_origin);
+        let origin = poll.origin();
+        let own = origin.and_then(from_origin);
         let id = own.or_else(|| after.and_then(up_to)).or_else(|| up_to(Revision(u64::MAX)))?;
-        let entry = self.by_id.get(&id)?.clone();
+        let is_free = |entry: &&Entry| !entry.has_response || entry.watcher.origin() == origin;
+        let entry = self.by_id.get(&id).filter(is_free)?.clone();
         self.end_absence(&entry);
         Some(entry)
     }
@@ -321,8 +341,24 @@ impl Entries {
         })
     }
 
+    /// Whether a poller at another address has a poll with the same name and keys open.
+    fn has_namesake(&self, poll: &Watcher, now: Instant) -> bool {
+        let Some(origin) = poll.origin() else { return false };
+        let open = self.polling.range(..=(poll.fingerprint, now, u64::MAX)).rev();
+        open.take_while(|(fingerprint, ..)| *fingerprint == poll.fingerprint)
+            .take(NAMESAKES_MAX)
+            .filter_map(|(_, _, id)| Some(&self.by_id.get(id)?.watcher))
+            .any(|other| other.origin() != Some(origin) && other.abandoned().is_none())
+    }
+
     fn remember(&mut self, watcher: &Arc<Watcher>, now: Instant, has_response: bool) {
-        let entry = Entry { watcher: Arc::clone(watcher), ended: Some(now), has_response };
+        let name_shared_at = if has_response && self.has_namesake(watcher, now) {
+            Some(now)
+        } else {
+            self.by_id.get(&watcher.id).and_then(|entry| entry.name_shared_at)
+        };
+        let entry =
+            Entry { watcher: Arc::clone(watcher), ended: Some(now), has_response, name_shared_at };
         self.by_id.insert(watcher.id, entry);
         self.absent.insert((now, watcher.id));
         self.absent_bytes += watcher.bytes();
@@ -421,10 +457,11 @@ impl WatcherTable {
             half_closed: Arc::clone(&connection.half_closed),
         };
         let (mut position, mut is_repeated, mut is_continued) = (after, false, false);
+        let mut name_shared_at = None;
         if is_long_poll {
-            if let Some(Entry { watcher: previous, ended, has_response }) =
-                entries.take_previous(&watcher, after)
-            {
+            if let Some(entry) = entries.take_previous(&watcher, after) {
+                let Entry { watcher: previous, ended, has_response, .. } = entry;
+                name_shared_at = entry.name_shared_at;
                 (watcher.id, watcher.created) = (previous.id, previous.created);
                 is_repeated = previous.rejection() == watcher.rejection();
                 let confirmed = previous.confirmed().filter(|_| previous.rejection().is_none());
@@ -446,7 +483,12 @@ impl WatcherTable {
         }
         watcher.progress.advance(position.unwrap_or(start));
         let watcher = Arc::new(watcher);
-        let entry = Entry { watcher: Arc::clone(&watcher), ended: None, has_response: false };
+        let entry = Entry {
+            watcher: Arc::clone(&watcher),
+            ended: None,
+            has_response: false,
+            name_shared_at,
+        };
         entries.by_id.insert(watcher.id, entry);
         drop(entries);
         if watcher.confirmation.as_ref().is_some_and(|it| !is_continued || it.exit().is_some()) {
@@ -471,12 +513,12 @@ impl WatcherTable {
             };
             let Some(last) = chunk.last() else { return };
             next = last.watcher.id + 1;
-            for Entry { watcher, ended, has_response } in chunk {
-                let abandoned = watcher.abandoned().filter(|_| ended.is_none());
+            for entry in chunk {
+                let abandoned = entry.watcher.abandoned().filter(|_| entry.ended.is_none());
                 if abandoned.is_none()
-                    || !lock(&self.entries).has_successor(&watcher, Instant::now())
+                    || !lock(&self.entries).has_successor(&entry.watcher, Instant::now())
                 {
-                    visit(Entry { watcher, ended: ended.or(abandoned), has_response });
+                    visit(Entry { ended: entry.ended.or(abandoned), ..entry });
                 }
             }
         }

@@ -285,6 +285,8 @@ impl Cluster {
                 user: "",
                 fingerprint: call.instance as u64,
                 origin: None,
+                polls: None,
+                is_name_shared: false,
                 applied: None,
                 started: self.now.saturating_sub(call.started),
                 created: self.now.saturating_sub(call.created),
