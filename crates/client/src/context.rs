@@ -14,12 +14,12 @@ use callboard_common::{dial::split_endpoints, quoting::shell_quoted};
 use tokio::time::sleep;
 
 use crate::{
-    error::{CommandError, ExitStatus},
+    error::CommandError,
     input::password,
     local_data::LocalData,
     output::{Output, Report},
     rpc::{
-        ClientConfigError, FailureKind, RpcError,
+        ClientConfigError, RpcError,
         api::Rpc,
         client::{Client, Credentials},
         discovery,
@@ -246,9 +246,9 @@ impl Context {
         let name = self.global.discovery_srv_name.as_deref();
         discovery::client_endpoints(domain, name, self.global.insecure_discovery).await.map_err(
             |cause| {
-                let message = format!("cannot discover endpoints for {domain}: {cause}");
-                let error = CommandError::new(ExitStatus::BadConnection, message);
-                CommandError { kind: Some(FailureKind::Outage), ..error }
+                CommandError::unreachable(format!(
+                    "cannot discover endpoints for {domain}: {cause}"
+                ))
             },
         )
     }

@@ -18,7 +18,8 @@ pub const LOG_IN_HINT: &str = "\nuse --user to log in as a user who has this per
 pub enum ExitStatus {
     /// The command failed.
     Error = 1,
-    /// No endpoint could be reached.
+    /// The connection options are invalid, or the login has failed. For etcdctl, it can also mean
+    /// that no endpoint could be reached.
     BadConnection = 2,
     /// The user supplied an invalid value, such as a number, lease ID or transaction.
     InvalidInput = 3,
@@ -69,6 +70,18 @@ impl CommandError {
     /// Creates an error with exit status 1.
     pub fn failure(message: impl Into<String>) -> CommandError {
         CommandError::new(ExitStatus::Error, message)
+    }
+
+    /// Creates an error for a cluster that cannot be reached, for which only etcdctl has a separate
+    /// exit status.
+    pub fn unreachable(message: impl Into<String>) -> CommandError {
+        let error = CommandError::failure(message).with_etcdctl_status(ExitStatus::BadConnection);
+        CommandError { kind: Some(FailureKind::Outage), ..error }
+    }
+
+    /// Whether the cause is an outage, so that trying again may help.
+    pub fn is_outage(&self) -> bool {
+        self.kind == Some(FailureKind::Outage)
     }
 
     /// Creates an error for a watch that the server canceled for `reason`.

@@ -152,7 +152,7 @@ fn execute(
         Err(mut error) => {
             // File and argument errors are excluded; they have separate exit statuses.
             let is_about_cluster = match error.status {
-                ExitStatus::Error => error.explanation.is_some(),
+                ExitStatus::Error => error.explanation.is_some() || error.is_outage(),
                 status => status == ExitStatus::BadConnection,
             };
             if let (Some(name), true) = (&context.global.context, is_about_cluster) {

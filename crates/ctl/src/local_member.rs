@@ -7,7 +7,7 @@
 use std::{io, path::Path};
 
 use callboard_client::{
-    error::{CommandError, ExitStatus},
+    error::CommandError,
     local_data::LocalData,
     rpc::{RpcError, api::etcdserverpb::StatusRequest, client::Client},
     settings::{DEFAULT_ENDPOINT, GlobalArgs},
@@ -26,11 +26,9 @@ pub async fn complete(
     global: &mut GlobalArgs,
     local_data: &dyn LocalData,
 ) -> Result<(), CommandError> {
-    let status = match command {
-        Command::Doctor(_) | Command::Status(_) => ExitStatus::Error,
-        Command::Top(_) => ExitStatus::BadConnection,
-        _ => return Ok(()),
-    };
+    if !matches!(command, Command::Doctor(_) | Command::Status(_) | Command::Top(_)) {
+        return Ok(());
+    }
     let is_given = |option| global.given.contains(option);
     if names_cluster(global) {
         return Ok(());
@@ -41,12 +39,12 @@ pub async fn complete(
     {
         return Ok(());
     }
-    let mut member = member.map_err(|error| not_checked(status, &error.to_string()))?;
+    let mut member = member.map_err(|error| not_checked(&error.to_string()))?;
     let files = [&member.cacert, &member.cert, &member.key];
     let unreadable = files.into_iter().flatten().find_map(|path| read_error(path));
     if let Some(cause) = unreadable {
         if !is_given("cacert") && !global.insecure_skip_tls_verify {
-            return Err(not_checked(status, &cause));
+            return Err(not_checked(&cause));
         }
         (member.cacert, member.cert, member.key) = (None, None, None);
     }
@@ -109,8 +107,8 @@ fn read_error(path: &Path) -> Option<String> {
     Some(format!("{}: {error}", path.display()))
 }
 
-fn not_checked(status: ExitStatus, cause: &str) -> CommandError {
+fn not_checked(cause: &str) -> CommandError {
     let remedy = if geteuid().is_root() { "correct that" } else { "run this command with sudo" };
-    CommandError::new(status, format!("cannot check the member on this host: {cause}"))
+    CommandError::failure(format!("cannot check the member on this host: {cause}"))
         .with_hint(format!("{remedy}, or name the cluster with --context or --endpoints"))
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use callboard_client::{
-    error::{CommandError, ExitStatus},
+    error::CommandError,
     rpc::http_client,
     v2::{
         client::{Action, Client, ClientError, Endpoint},
@@ -114,7 +114,7 @@ impl From<V2Error> for CommandError {
     .with_hint("enable etcd's v2 authentication, and revoke its role guest's access to the key")
     .with_hint("or, if the key is public, let the role guest read it in the new cluster")
     .with_hint("with a client certificate, log in as root, who can read these permissions"),
-            V2Error::NoResponse(message) => CommandError::new(ExitStatus::BadConnection, message),
+            V2Error::NoResponse(message) => CommandError::unreachable(message),
         }
     }
 }

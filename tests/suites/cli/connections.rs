@@ -258,3 +258,26 @@ $ diff -q links real; diff -q old real | wc -l
 ";
     check_session(&Server::start(&[]), session);
 }
+
+#[test]
+fn an_unreachable_cluster_is_status_1() {
+    let mut server = Server::start(&[]);
+    server.kill();
+    let migrate = format!("migrate-v2 --from={}", free_addr());
+    for line in [
+        "get k",
+        "clients",
+        "usage",
+        "watchers /",
+        "top --once",
+        "lease list",
+        "lease timetolive 1f",
+        "lease keep-alive --once 1f",
+        &migrate,
+    ] {
+        let output = run(&server, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status, 1, "{line}: {output:?}");
+    }
+    let output = run_as_etcdctl(&server, &["lease", "list", "--command-timeout=100ms"]);
+    assert_eq!(output.status, 2, "{output:?}");
+}

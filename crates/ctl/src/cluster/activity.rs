@@ -3,11 +3,7 @@
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
-use callboard_client::{
-    context::Context,
-    error::{CommandError, ExitStatus},
-    output::without_control_characters,
-};
+use callboard_client::{context::Context, error::CommandError, output::without_control_characters};
 use callboard_common::{
     activity::{Unavailable, WatchersReport},
     named_watchers::{NamedWatchers, QueuePlace},
@@ -64,8 +60,8 @@ impl ActivityClient {
         })
     }
 
-    /// Returns the first report that an endpoint serves. The error has the status
-    /// [`ExitStatus::BadConnection`] if trying again may help.
+    /// Returns the first report that an endpoint serves. The error is an
+    /// [outage](CommandError::is_outage) if trying again may help.
     pub async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, CommandError> {
         self.get_best(target, |_| ()).await
     }
@@ -113,7 +109,7 @@ impl ActivityClient {
                     }
                 }
                 Some((index, Err(error))) => {
-                    if error.status != ExitStatus::BadConnection && reports.is_empty() {
+                    if !error.is_outage() && reports.is_empty() {
                         self.preferred.set((index + 1) % count);
                         return Err(error);
                     }
@@ -126,7 +122,7 @@ impl ActivityClient {
             return Ok(report);
         }
         let message = format!("no endpoint serves the report\n{}", causes.join("\n"));
-        Err(CommandError::new(ExitStatus::BadConnection, message))
+        Err(CommandError::unreachable(message))
     }
 
     async fn get_from<T: DeserializeOwned>(
@@ -134,7 +130,7 @@ impl ActivityClient {
         endpoint: &str,
         target: &str,
     ) -> Result<T, CommandError> {
-        let unserved = |cause: String| CommandError::new(ExitStatus::BadConnection, cause);
+        let unserved = |cause: String| CommandError::unreachable(cause);
         let address = self.http.address_of(endpoint).ok_or_else(|| {
             CommandError::arguments(format!("endpoint {endpoint:?} is not a URL or host:port"))
         })?;

@@ -105,9 +105,7 @@ impl DeliveryWait {
                     let problems = problems(&report, revision, self.options.at_least);
                     (Some(report), problems)
                 }
-                Ok(Err(error)) if error.status == ExitStatus::BadConnection => {
-                    (None, vec![error.message])
-                }
+                Ok(Err(error)) if error.is_outage() => (None, vec![error.message]),
                 Ok(Err(error)) => {
                     return (None, Err(CommandError { status: ExitStatus::Error, ..error }));
                 }

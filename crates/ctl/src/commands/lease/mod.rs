@@ -197,7 +197,7 @@ async fn renew_once(context: &Context, lease: i64) -> Result<(), CommandError> {
         Ok(response) if response.ttl > 0 => response,
         Ok(_) => {
             let message = "etcdserver: requested lease not found";
-            return Err(CommandError::new(ExitStatus::BadConnection, message));
+            return Err(as_connection_error(CommandError::failure(message)));
         }
         Err(error) => return Err(as_connection_error(error.into())),
     };
@@ -244,7 +244,7 @@ fn failed(operation: &str, error: CommandError) -> CommandError {
     CommandError { message, ..error }
 }
 
-/// Some lease commands exit with status 2 regardless of the server's error.
+/// Some lease commands of etcdctl exit with status 2 regardless of the server's error.
 fn as_connection_error(error: CommandError) -> CommandError {
-    CommandError { status: ExitStatus::BadConnection, ..error }
+    error.with_etcdctl_status(ExitStatus::BadConnection)
 }

@@ -93,7 +93,7 @@ pub async fn run(context: &Context, args: TopArgs) -> Result<(), CommandError> {
     let state = probe_cluster(context, &metrics, Scope::Members).await?;
     if !state.members.iter().any(MemberState::is_up) {
         let message = format!("no member is responding at {}", client.endpoints().join(", "));
-        let error = CommandError::new(ExitStatus::BadConnection, message);
+        let error = CommandError::unreachable(message);
         return Err(error.with_hint("run `callboard doctor` for details and fixes"));
     }
     context.is_quiet.set(true);

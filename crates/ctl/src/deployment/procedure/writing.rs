@@ -25,7 +25,7 @@ impl Procedure {
         match report {
             Ok(report) => self.survey = report,
             Err(error) => {
-                let hint = if error.status == ExitStatus::BadConnection {
+                let hint = if is_outage(&error) {
                     "nothing was written; if the member is running, check whether \
                      `listen-client-http-urls` leaves this port only gRPC, because --applied-by needs HTTP"
                 } else {
