@@ -84,6 +84,9 @@ pub(super) struct RestoreArgs {
     /// With --only, leave out the keys that were permanent, but now have a lease or a TTL
     #[arg(long, conflicts_with = "data_dir")]
     pub(super) ignore_expiry: bool,
+    /// With --only, allow several transactions if the change does not fit in one
+    #[arg(long, conflicts_with = "data_dir")]
+    pub(super) in_parts: bool,
     /// Accept an earlier state if the backup does not reach the restore point
     #[arg(long)]
     pub(super) accept_earlier: bool,

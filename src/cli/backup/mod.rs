@@ -281,6 +281,7 @@ fn restore_prefix(
         dry_run: args.dry_run,
         yes: args.yes,
         ignore_expiry: args.ignore_expiry,
+        in_parts: args.in_parts,
         unconfirmed_earlier: unconfirmed.is_some(),
         until: unconfirmed.and_then(|warning| warning.after_end),
         backup_cluster: cluster,

@@ -198,6 +198,7 @@ fn nothing_is_written_if_the_options_cannot_be_honored() {
         expect(&server, &format!("put /app/{key} {}", "x".repeat(12_000)), 0, &[]);
     }
     write(&server, "all.yaml", "{/a/x: 1, /b/x: 1}");
+    write(&server, "large.yaml", &format!("{{a: {0}, b: {0}}}", "x".repeat(12_000)));
     for (line, status, error) in [
         ("put /a 1 --revert-on-failure", 2, "--applied-by"),
         ("put /a 1 --applied-by=0", 2, "--applied-by"),
@@ -207,6 +208,8 @@ fn nothing_is_written_if_the_options_cannot_be_honored() {
         ("apply app.yaml /app/ --applied-by=1 --dry-run", 2, "--dry-run"),
         ("apply all.yaml --applied-by=1", 128, "in one folder"),
         ("apply app.yaml /app/ --applied-by=1 --revert-on-failure", 1, "nothing was written"),
+        ("apply large.yaml /app/ --applied-by=1", 1, "--in-parts"),
+        ("apply large.yaml /app/ --applied-by=1 --in-parts --revert-on-failure", 1, "one revision"),
         ("render color.j2 out --watcher=w --once", 2, "--once"),
         ("render color.j2 - --watcher=w", 128, "needs a file"),
         ("run /app/ --watcher=w -- true", 2, "--restart"),

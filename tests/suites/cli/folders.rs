@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use test_support::{etcd, server::Server};
 
-use crate::harness::{check_session, run, run_with_input};
+use crate::harness::{check_session, run, run_line, run_with_input};
 
 #[test]
 fn keys_are_listed_copied_and_moved_as_folders() {
@@ -41,7 +41,7 @@ fn large_folders_are_skipped_and_moved_in_several_transactions() {
     // As after an interruption: some keys are in both folders, some only in the new one.
     fill(&server, "/c/", 0..200);
     assert_eq!(run(&server, &["del", "--prefix", "/b/00"]).stdout, "100\n");
-    let output = run(&server, &["mv", "/b/", "/c/"]);
+    let output = run(&server, &["mv", "/b/", "/c/", "--in-parts"]);
     assert_eq!((output.status, output.stdout.as_str()), (0, "moved 200 keys from /b/ to /c/\n"));
     assert!(output.stderr.contains("200 keys do not fit in one transaction"), "{}", output.stderr);
     let output = run(&server, &["diff", "/c/", "--rev=1"]).stdout;
@@ -77,7 +77,7 @@ fn pruning_keeps_the_keys_of_skipped_entries() {
 }
 
 #[test]
-fn a_split_change_is_announced_with_the_revision_that_undoes_it() {
+fn a_change_is_split_only_on_request_and_names_the_revision_that_undoes_it() {
     let server = etcd::start(&[]);
     fill(&server, "/a/", 0..129);
     run(&server, &["export", "/a/", "a.yaml"]);
@@ -88,8 +88,15 @@ fn a_split_change_is_announced_with_the_revision_that_undoes_it() {
         ("cp /a/ /d/", 9),
         ("mv /a/ /e/", 11),
     ] {
-        let args: Vec<_> = command.split(' ').chain(["--yes"]).collect();
-        let notes = run(&server, &args).stderr;
+        let run_with = |option: &str| run_line(&server, &format!("{command} {option}"));
+        let rejected = run_with("--yes");
+        let hint = "--in-parts accepts that\n  nothing was written\n";
+        assert!(rejected.status == 1 && rejected.stderr.ends_with(hint), "{rejected:?}");
+        if command.starts_with("apply") || command.starts_with("revert") {
+            assert!(run_with("--dry-run").stderr.contains("--in-parts"), "{command}");
+        }
+        // The revision shows that the rejected command has written nothing.
+        let notes = run_with("--in-parts").stderr;
         assert!(notes.contains("129 keys do not fit in one transaction"), "{command}: {notes}");
         assert!(notes.contains(&format!("--to {revision}\n")), "{command}: {notes}");
     }
@@ -114,10 +121,10 @@ fn a_split_change_that_fails_names_the_revision_that_undoes_it() {
         assert_eq!(run(line).status, 0, "{line}");
     }
     for (line, revision) in [("import /b/ a.yaml", 4), ("apply a.yaml /b/", 6), ("cp /a/ /b/", 8)] {
-        let output = run(&format!("--user=ann:ann {line} --yes"));
+        let output = run(&format!("--user=ann:ann {line} --in-parts"));
         let is_named = output.stderr.contains(&format!("--to {revision}\n"));
         assert!(output.status != 0 && is_named, "{line}: {output:?}");
-        let output = run(&format!("--user=ann:ann revert /b/ --to={revision}"));
+        let output = run(&format!("--user=ann:ann revert /b/ --in-parts --to={revision}"));
         assert!(output.stdout.ends_with(" keys deleted)\n"), "{line}: {output:?}");
         assert_eq!(run("--user=ann:ann get --prefix /b/").stdout, "", "{line}");
     }
@@ -135,7 +142,7 @@ fn folders_are_copied_and_moved_with_a_low_limit_on_operations() {
         }
         let listing = |folder| run(&server, &["get", "--prefix", folder]).stdout;
         let expected = listing(&from).replace(&from, &to);
-        let output = run(&server, &[command, &from, &to]);
+        let output = run(&server, &[command, &from, &to, &format!("--in-parts={is_split}")]);
         assert_eq!(output.status, 0, "{from}: {output:?}");
         assert_eq!(output.stderr.contains("do not fit in one transaction"), is_split, "{from}");
         assert_eq!(listing(&to), expected);
@@ -148,7 +155,7 @@ fn a_raised_limit_of_etcd_is_used() {
     let server = etcd::start(&["--max-txn-ops=300"]);
     fill(&server, "/a/", 0..301);
     run(&server, &["export", "/a/", "a.yaml"]);
-    assert!(run(&server, &["import", "/b/", "a.yaml"]).stderr.contains("do not fit"));
+    assert!(run_line(&server, "import /b/ a.yaml --in-parts").stderr.contains("do not fit"));
     let listed = run(&server, &["history", "/b/", "--limit=0"]).stdout;
     assert_eq!(listed.lines().filter(|line| line.starts_with("6\t")).count(), 300, "{listed}");
 }

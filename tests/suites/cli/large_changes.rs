@@ -1,4 +1,4 @@
-//! Changes of many keys: one revision where the server allows it, and a warning where it does not.
+//! Changes of many keys: one revision where the server allows it, and otherwise several on request.
 
 use std::{
     collections::BTreeMap,
@@ -80,7 +80,7 @@ fn a_lower_limit_keeps_revisions_small_enough_for_the_mirror_of_etcdctl() {
         ("cp /app/a/ /app/b/", "601\n"),
         ("revert /app/ --to=2", "1\n"),
     ] {
-        succeed(&source, line);
+        succeed(&source, &format!("{line} --in-parts"));
         wait_for_output(&copy, &count, expected);
     }
 }
@@ -92,14 +92,14 @@ fn revert_names_the_revision_before_a_change_that_was_split() {
     succeed(&tracked, "track /app/");
     for (name, server) in [("etcd", etcd::start(&[])), ("bytes", small()), ("tracked", tracked)] {
         write_file(&server, 0..300, "good");
-        succeed(&server, "apply app.json /app/");
+        succeed(&server, "apply app.json /app/ --in-parts");
         write_file(&server, 0..300, "worse");
-        let notes = succeed(&server, "apply app.json /app/").stderr;
+        let notes = succeed(&server, "apply app.json /app/ --in-parts").stderr;
         let to = notes.lines().find_map(|line| line.split_once(" with --to ")).unwrap().1;
-        let output = run_line(&server, "revert /app/ --yes");
+        let output = run_line(&server, "revert /app/ --yes --in-parts");
         let names_revision = output.stderr.ends_with(&format!("all of them, use --to {to}\n"));
         assert!(output.status == 1 && names_revision, "{name}: {output:?}");
-        succeed(&server, &format!("revert /app/ --to={to}"));
+        succeed(&server, &format!("revert /app/ --to={to} --in-parts"));
         assert_eq!(succeed(&server, "export /app/").stdout.matches("good").count(), 300, "{name}");
 
         succeed(&server, "put /app/k0000 other");
@@ -109,12 +109,26 @@ fn revert_names_the_revision_before_a_change_that_was_split() {
 }
 
 #[test]
+fn a_limit_that_shows_only_in_the_write_does_not_split_a_change() {
+    // etcd does not report this limit.
+    let server = etcd::start(&["--max-request-bytes=4000"]);
+    write_file(&server, 0..3, &"x".repeat(2000));
+    succeed(&server, "import /a/ app.json --in-parts");
+    for line in ["import /b/ app.json", "apply app.json /b/", "cp /a/ /b/", "mv /a/ /b/"] {
+        let output = run_line(&server, line);
+        let hint = "--in-parts accepts that\n  nothing was written\n";
+        assert!(output.status == 1 && output.stderr.ends_with(hint), "{line}: {output:?}");
+        assert_eq!(succeed(&server, "get /b/ --prefix").stdout, "", "{line}");
+    }
+}
+
+#[test]
 fn revert_recognizes_a_transaction_that_was_filled_in_another_folder() {
     let server = etcd::start(&[]);
     let folder = |name| (0..100).map(move |number| format!("/{name}/k{number:02}: x\n"));
     let document: String = folder("a").chain(folder("b")).collect();
     fs::write(server.dir().join("all.yaml"), document).unwrap();
-    succeed(&server, "apply all.yaml");
+    succeed(&server, "apply all.yaml --in-parts");
     let output = run_line(&server, "revert /b/");
     assert!(output.status == 1 && output.stderr.ends_with("use --to 1\n"), "{output:?}");
 }

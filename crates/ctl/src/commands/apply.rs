@@ -25,7 +25,7 @@ use crate::{
         kept,
         on_trial::NamedKeys,
         transactions::{OPERATIONS_MAX, read_keys},
-        writer::{OnConflict, warn_of_split},
+        writer::{OnConflict, SplitArgs},
     },
 };
 
@@ -56,6 +56,8 @@ pub struct ApplyArgs {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
+    #[command(flatten)]
+    split: SplitArgs,
     #[command(flatten)]
     deployment: DeploymentArgs,
     #[command(flatten)]
@@ -102,12 +104,14 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     show(context, &changes)?;
     let summary = changes::summary(&changes);
     if args.dry_run {
+        changes::preview_split(context, &changes, args.split).await?;
         context.note(format_args!("dry run: would write these changes ({summary})"));
         let mut differences = CommandError::failure("");
         differences.program_status = Some(2);
         return Err(differences);
     }
-    let pending = PendingWrite::prepare(context, &changes, OnConflict::KeepAtomic).await?;
+    let pending =
+        PendingWrite::prepare(context, &changes, args.split, OnConflict::KeepAtomic).await?;
     wanted.confirm(&changes).await?;
     if summary.total() == 0 {
         pending.write().await?.check()?;
@@ -141,6 +145,13 @@ fn show(context: &Context, changes: &[PlannedChange]) -> Result<(), CommandError
 fn common_folder(first: &Bytes, last: &Bytes) -> Bytes {
     let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
     first.slice(..first[..common].iter().rposition(|&it| it == b'/').map_or(0, |at| at + 1))
+}
+
+/// Whether every change writes the value that its key already has.
+fn is_rewrite(changes: &[PlannedChange]) -> bool {
+    changes
+        .iter()
+        .all(|change| change.before.as_ref().map(|before| &before.value) == change.after.as_ref())
 }
 
 fn no_keys() -> CommandError {
@@ -236,14 +247,11 @@ impl Change for Wanted<'_> {
         if changes.is_empty() && rewrites {
             changes = self.rewrite().await?;
         }
-        let differs = |change: &PlannedChange| {
-            change.before.as_ref().map(|before| &before.value) != change.after.as_ref()
-        };
         let kind = if changes.is_empty() {
             PlanKind::Nothing
-        } else if !changes.iter().any(differs) {
+        } else if is_rewrite(&changes) {
             PlanKind::Rewrite
-        } else if PendingWrite::new(self.context, &changes, OnConflict::KeepAtomic)
+        } else if PendingWrite::new(self.context, &changes, self.args.split, OnConflict::KeepAtomic)
             .await?
             .is_split()
         {
@@ -276,19 +284,21 @@ impl Change for Wanted<'_> {
             return Ok(false);
         }
         show(context, &keys.changes)?;
-        if kind == PlanKind::Split {
-            warn_of_split(context, keys.changes.len() as u64);
-        }
         if self.args.deployment.revert_on_failure && kind == PlanKind::Split {
             let message = "--revert-on-failure requires that the change fits in one revision";
             return Err(CommandError::failure(message).with_hint("nothing was written"));
+        }
+        if kind == PlanKind::Split {
+            self.args.split.announce(context, keys.changes.len() as u64)?;
         }
         self.confirm(&keys.changes).await
     }
 
     async fn write(&mut self, keys: &DeployedKeys) -> Result<RangeInclusive<i64>, CommandError> {
+        // A part of a rewrite shows clients the same values as all of it.
+        let split = SplitArgs { in_parts: self.args.split.in_parts || is_rewrite(&keys.changes) };
         let pending =
-            PendingWrite::new(self.context, &keys.changes, OnConflict::KeepAtomic).await?;
+            PendingWrite::new(self.context, &keys.changes, split, OnConflict::KeepAtomic).await?;
         let report = pending.write().await?;
         report.check()?;
         Ok(report.revisions.expect("a change without conflicts has a transaction"))

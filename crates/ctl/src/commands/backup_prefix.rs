@@ -15,7 +15,7 @@ use crate::keys::{
     folders::range_of,
     lifetime::Lifetimes,
     on_trial::with_keys_on_trial,
-    writer::OnConflict,
+    writer::{OnConflict, SplitArgs},
 };
 
 /// A prefix at the restore point. The server crate reads it from the backup.
@@ -45,6 +45,8 @@ pub struct PrefixOptions {
     pub yes: bool,
     /// Whether to leave out the keys that were permanent, but now have a lease or a TTL.
     pub ignore_expiry: bool,
+    /// Whether the changes may take several transactions.
+    pub in_parts: bool,
     /// The contents may predate the requested restore point, and the user has not accepted that.
     pub unconfirmed_earlier: bool,
     /// The requested time, if it is after the end of the backup.
@@ -114,11 +116,13 @@ async fn apply_differences(
         (_, count) if changes.is_empty() => format!("empty directories: {count}"),
         (keys, count) => format!("{keys}; empty directories: {count}"),
     };
+    let split = SplitArgs { in_parts: options.in_parts };
     if options.dry_run {
+        changes::preview_split(context, &writes, split).await?;
         context.note(format_args!("dry run: would write these changes ({summary})"));
         return Ok(true);
     }
-    let pending = PendingWrite::prepare(context, &writes, OnConflict::Skip).await?;
+    let pending = PendingWrite::prepare(context, &writes, split, OnConflict::Skip).await?;
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let question = "These keys may be older than the requested restore point. Use them anyway?";
     let mut is_earlier = options.unconfirmed_earlier;

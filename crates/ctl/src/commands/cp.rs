@@ -12,7 +12,7 @@ Examples:
   callboard cp /app/db/host /backup/    into a folder: /backup/host
   callboard cp /app/ /backup/           all keys: /app/name becomes /backup/name
 
-Keys that exceed the server's limits for one transaction are copied in several.")]
+The command fails if the keys do not fit in one transaction, unless you pass --in-parts.")]
 pub struct CpArgs {
     #[command(flatten)]
     transfer: TransferArgs,

@@ -10,7 +10,7 @@ use crate::{
         changes::{self, PendingWrite},
         folders::folder_prefix,
         on_trial::NamedKeys,
-        writer::OnConflict,
+        writer::{OnConflict, SplitArgs},
     },
 };
 
@@ -33,6 +33,8 @@ pub struct ImportArgs {
     source: OsString,
     #[command(flatten)]
     options: SourceOptions,
+    #[command(flatten)]
+    split: SplitArgs,
     /// Do not prompt before overwriting keys
     #[arg(long, short)]
     yes: bool,
@@ -50,7 +52,8 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError
     let differences = async || changes::to_write(context, entries.clone()).await;
     let changes = Box::pin(keys.find_writes(differences)).await?;
     let summary = changes::summary(&changes);
-    let pending = PendingWrite::prepare(context, &changes, OnConflict::Overwrite).await?;
+    let pending =
+        PendingWrite::prepare(context, &changes, args.split, OnConflict::Overwrite).await?;
     if summary.changed > 1 && !args.yes {
         let question = format!("Overwrite {} keys that have different values?", summary.changed);
         if !context.confirm(&question)? {

@@ -21,7 +21,7 @@ use crate::keys::{
     range::Pages,
     transactions::{OPERATIONS_MAX, Transaction, Write, WriteLease, read_keys},
     write_limits::WriteLimits,
-    writer::{OnConflict, Replanned, WritePlan, Writer},
+    writer::{OnConflict, Replanned, SplitArgs, WritePlan, Writer},
 };
 
 /// Move a key or a folder
@@ -32,8 +32,8 @@ Examples:
   callboard mv /app/name /shop/    into a folder: /shop/name
   callboard mv /app/ /shop/        all keys: /app/name becomes /shop/name
 
-Keys that exceed the server's limits for one transaction are moved in several. Each key is deleted
-in the same transaction that writes its latest value under the new name.")]
+The command fails if the keys do not fit in one transaction, unless you pass --in-parts. Each key is
+deleted in the same transaction that writes its latest value under the new name.")]
 pub struct MvArgs {
     #[command(flatten)]
     transfer: TransferArgs,
@@ -56,6 +56,8 @@ pub(super) struct TransferArgs {
     /// Make the new keys permanent, even if the old keys or the destination expire
     #[arg(long, conflicts_with = "keep_lease")]
     permanent: bool,
+    #[command(flatten)]
+    split: SplitArgs,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -288,8 +290,8 @@ impl<'a> Transfer<'a> {
         Ok(plan)
     }
 
-    /// Fails if keys would be overwritten without `--force`, or become permanent without
-    /// `--permanent`. Prompts before large changes.
+    /// Fails if keys would be overwritten without `--force`, become permanent without
+    /// `--permanent`, or need several transactions without `--in-parts`. Prompts before large changes.
     fn ask(&self, keys: u64, plan: &MovePlan) -> Result<(), CommandError> {
         let first = shown(plan.first_overwritten.as_deref().unwrap_or_default());
         let others = match plan.overwritten {
@@ -312,12 +314,9 @@ impl<'a> Transfer<'a> {
         }
         let mut warnings = Vec::new();
         if !plan.is_one_transaction {
-            let (verb, participle) =
-                if self.is_move { ("move", "moved") } else { ("copy", "copied") };
-            warnings.push(format!(
-                "{keys} keys do not fit in one transaction. Other clients may see a partial result \
-                 until all are {participle}. If interrupted, {verb} them again to resume."
-            ));
+            self.args.split.announce(self.context, keys)?;
+            let verb = if self.is_move { "move" } else { "copy" };
+            warnings.push(format!("If interrupted, {verb} them again to resume."));
         }
         if plan.overwritten > 1 && !(self.args.yes && plan.is_one_transaction) {
             warnings.push(format!("{first}{others} will be overwritten."));
@@ -333,9 +332,10 @@ impl<'a> Transfer<'a> {
     }
 
     async fn write_all(&self, keys: u64, plan: &MovePlan) -> Result<TransferSummary, CommandError> {
+        let Transfer { context, limits, args, .. } = *self;
         let is_split = !plan.is_one_transaction;
         let writer =
-            Writer::new(self.context, self, self.limits, keys, is_split, OnConflict::KeepAtomic);
+            Writer::new(context, self, limits, keys, is_split, args.split, OnConflict::KeepAtomic);
         let result = self.write_pages(&writer, plan.revision).await;
         let report = writer.finish(result, Some(plan.revision))?;
         report.check()?;
@@ -368,6 +368,7 @@ impl<'a> Transfer<'a> {
                     }
                     let writes = self.writes(&item);
                     if !transaction.add(&writes) {
+                        writer.begin_split()?;
                         writer.write(&batch).await?;
                         batch.clear();
                         transaction = Transaction::new(self.limits);

@@ -18,7 +18,7 @@ use crate::keys::{
     on_trial::with_keys_on_trial,
     reversal::{Reversal, Scope},
     undone::UndoneTrials,
-    writer::OnConflict,
+    writer::{OnConflict, SplitArgs},
 };
 
 /// The maximum number of differences shown before the prompt.
@@ -50,6 +50,8 @@ pub struct RevertArgs {
     /// Revert although that brings back a change whose deployment has failed
     #[arg(long)]
     restore_failed: bool,
+    #[command(flatten)]
+    split: SplitArgs,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -129,12 +131,14 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         let subject = if reversal.is_partial { "the rest of " } else { "" };
         say(format!("no changes: {subject}{name} already matches revision {revision}"))?;
     } else if args.dry_run {
+        changes::preview_split(context, &writes, args.split).await?;
         say(format!("dry run: would revert to revision {revision} ({summary})"))?;
     } else {
         // With --to, the result does not depend on the current values, unless a user has reviewed them.
         let insists = args.to.is_some() && (args.yes || !context.is_interactive());
         let on_conflict = if insists { OnConflict::Insist } else { OnConflict::KeepAtomic };
-        let pending = PendingWrite::prepare(context, &writes, on_conflict).await?;
+        let pending = PendingWrite::prepare(context, &writes, args.split, on_conflict).await?;
+        let in_parts = if pending.is_split() { " --in-parts" } else { "" };
         let question = format!("Revert to revision {revision} ({summary})?");
         if !args.yes && !context.confirm(&question)? {
             return Err(CommandError::failure("nothing was changed"));
@@ -144,7 +148,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         written = report.revisions.map(|revisions| *revisions.end());
         say(format!("reverted {name} to revision {revision} ({summary})"))?;
         if context.output.is_human_readable {
-            say(format!("to undo this: callboard revert {name} --to {present}"))?;
+            say(format!("to undo this: callboard revert {name} --to {present}{in_parts}"))?;
         }
     }
     if !is_json {

@@ -20,7 +20,7 @@ use crate::keys::{
     range::Pages,
     transactions::{OPERATIONS_MAX, Write, WriteLease, read_keys},
     write_limits::WriteLimits,
-    writer::{OnConflict, Replanned, WritePlan, WriteReport, Writer, fill, warn_of_split},
+    writer::{OnConflict, Replanned, SplitArgs, WritePlan, WriteReport, Writer, fill},
 };
 
 /// A key that is to be changed.
@@ -151,6 +151,21 @@ pub async fn to_delete(
     Ok(changes)
 }
 
+/// Tells the user of a dry run if writing these changes would fail without `--in-parts`.
+pub async fn preview_split(
+    context: &Context,
+    changes: &[PlannedChange],
+    split: SplitArgs,
+) -> Result<(), CommandError> {
+    let pending = PendingWrite::new(context, changes, split, OnConflict::KeepAtomic).await?;
+    if pending.is_split
+        && let Err(error) = split.require(changes.len() as u64)
+    {
+        context.note_error(&error);
+    }
+    Ok(())
+}
+
 /// Changes that are about to be written.
 pub struct PendingWrite<'a> {
     context: &'a Context,
@@ -158,32 +173,36 @@ pub struct PendingWrite<'a> {
     plan: FixedPlan<'a>,
     limits: WriteLimits,
     is_split: bool,
+    split: SplitArgs,
 }
 
 impl<'a> PendingWrite<'a> {
-    /// Warns if the changes need several transactions. Commands call this before they prompt.
+    /// Fails, or warns with `--in-parts`, if the changes need several transactions. Commands call
+    /// this before they prompt.
     pub async fn prepare(
         context: &'a Context,
         changes: &'a [PlannedChange],
+        split: SplitArgs,
         on_conflict: OnConflict,
     ) -> Result<PendingWrite<'a>, CommandError> {
-        let pending = PendingWrite::new(context, changes, on_conflict).await?;
+        let pending = PendingWrite::new(context, changes, split, on_conflict).await?;
         if pending.is_split {
-            warn_of_split(context, changes.len() as u64);
+            split.announce(context, changes.len() as u64)?;
         }
         Ok(pending)
     }
 
-    /// Like [`prepare`](Self::prepare), without the warning.
+    /// Like [`prepare`](Self::prepare), but leaves that check to [`write`](Self::write).
     pub async fn new(
         context: &'a Context,
         changes: &'a [PlannedChange],
+        split: SplitArgs,
         on_conflict: OnConflict,
     ) -> Result<PendingWrite<'a>, CommandError> {
         let plan = FixedPlan { context, on_conflict, overwritten: RefCell::default() };
         let limits = WriteLimits::of_server(context, changes.len()).await?;
         let is_split = fill(&plan, changes, limits).1 < changes.len();
-        Ok(PendingWrite { context, changes, plan, limits, is_split })
+        Ok(PendingWrite { context, changes, plan, limits, is_split, split })
     }
 
     /// Whether the changes need several transactions.
@@ -193,16 +212,17 @@ impl<'a> PendingWrite<'a> {
 
     /// Writes the changes in as few transactions as possible.
     pub async fn write(self) -> Result<WriteReport, CommandError> {
-        let PendingWrite { context, changes, plan, limits, is_split } = self;
+        let PendingWrite { context, changes, plan, limits, is_split, split } = self;
+        let total = changes.len() as u64;
         let mut revision_before = None;
         if is_split {
+            split.require(total)?;
             let key = changes[0].key.clone();
             let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
             revision_before =
                 context.call(request).await.ok().and_then(|it| Some(it.header?.revision));
         }
-        let writer =
-            Writer::new(context, &plan, limits, changes.len() as u64, is_split, plan.on_conflict);
+        let writer = Writer::new(context, &plan, limits, total, is_split, split, plan.on_conflict);
         let result = writer.write(changes).await;
         writer.finish(result, revision_before)
     }

@@ -66,11 +66,39 @@ pub enum OnConflict {
     Insist,
 }
 
+/// The option that allows a change to take several transactions.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct SplitArgs {
+    /// Allow several transactions if the change does not fit in one. Other clients may then see a
+    /// part of it
+    #[arg(long)]
+    pub in_parts: bool,
+}
+
+impl SplitArgs {
+    /// Fails unless a change of this many keys, which does not fit in one transaction, may be split.
+    pub fn require(self, keys: u64) -> Result<(), CommandError> {
+        if self.in_parts {
+            return Ok(());
+        }
+        Err(CommandError::failure(split_warning(keys)).with_hint("--in-parts accepts that"))
+    }
+
+    /// Like [`require`](Self::require), for a command that has not begun to write. Warns if the
+    /// change may be split.
+    pub fn announce(self, context: &Context, keys: u64) -> Result<(), CommandError> {
+        self.require(keys).map_err(|error| error.with_hint("nothing was written"))?;
+        context.note(split_warning(keys));
+        Ok(())
+    }
+}
+
 /// Writes items and keeps track of the result.
 pub struct Writer<'a, P> {
     context: &'a Context,
     plan: &'a P,
     on_conflict: OnConflict,
+    split: SplitArgs,
     limits: Cell<WriteLimits>,
     /// Whether the user has been told that there are several transactions.
     is_split: Cell<bool>,
@@ -124,12 +152,14 @@ impl<'a, P: WritePlan> Writer<'a, P> {
         limits: WriteLimits,
         total: u64,
         is_split: bool,
+        split: SplitArgs,
         on_conflict: OnConflict,
     ) -> Self {
         Writer {
             context,
             plan,
             on_conflict,
+            split,
             limits: Cell::new(limits),
             is_split: Cell::new(is_split),
             progress: Progress::counting(context, total, "Writing"),
@@ -143,11 +173,26 @@ impl<'a, P: WritePlan> Writer<'a, P> {
         self.progress.add(items as u64);
     }
 
+    /// Must precede a transaction that is not the last. A change that was expected to fit can still
+    /// exceed a limit that the server has not reported, or grow through another client's write.
+    pub fn begin_split(&self) -> Result<(), CommandError> {
+        if !self.is_split.get() {
+            let total = self.report.borrow().total;
+            self.split.require(total)?;
+            self.context.note(split_warning(total));
+            self.is_split.set(true);
+        }
+        Ok(())
+    }
+
     /// Writes some of the items. The transactions are in order and all but the last are full, by
     /// which `revert` recognizes a change that was split.
     pub async fn write(&self, mut items: &[P::Item]) -> Result<(), CommandError> {
         while !items.is_empty() {
             let (batch, rest) = items.split_at(fill(self.plan, items, self.limits.get()).1);
+            if !rest.is_empty() {
+                self.begin_split()?;
+            }
             self.write_batch(batch).await?;
             items = rest;
         }
@@ -170,8 +215,9 @@ impl<'a, P: WritePlan> Writer<'a, P> {
         };
         // A plain `revert` would undo only the last transaction.
         if let (true, Some(revision)) = (self.is_split.get(), undo_revision) {
-            self.context
-                .note(format_args!("to undo all transactions, use `revert` with --to {revision}"));
+            self.context.note(format_args!(
+                "to undo all transactions, use `revert --in-parts` with --to {revision}"
+            ));
         }
         result.map_err(|error| report.explain(error))?;
         Ok(report)
@@ -184,8 +230,8 @@ impl<'a, P: WritePlan> Writer<'a, P> {
         while !rest.is_empty() {
             let items = rest.iter().map(|(item, _)| item);
             let (transaction, count) = fill(self.plan, items, self.limits.get());
-            if count < rest.len() && !self.is_split.replace(true) {
-                warn_of_split(self.context, self.report.borrow().total);
+            if count < rest.len() {
+                self.begin_split()?;
             }
             let (operations, bytes) = (transaction.operations(), transaction.bytes());
             match transaction.commit(self.context).await {
@@ -272,11 +318,9 @@ pub fn fill<'a, P: WritePlan<Item: 'a>>(
     (transaction, count)
 }
 
-/// Warns that a change is not atomic.
-pub fn warn_of_split(context: &Context, keys: u64) {
-    context.note(format_args!(
-        "{keys} keys do not fit in one transaction, so other clients may see a partial update"
-    ));
+/// Says that a change is not atomic.
+fn split_warning(keys: u64) -> String {
+    format!("{keys} keys do not fit in one transaction, so other clients may see a partial update")
 }
 
 /// Whether an error proves that a transaction was not applied. Even "database space exceeded" does

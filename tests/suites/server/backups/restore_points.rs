@@ -75,16 +75,24 @@ fn a_restore_stops_at_a_corrupt_log_file_only_if_that_is_accepted() {
 fn a_prefix_is_restored_with_a_low_limit_on_operations() {
     let dir = tempfile::tempdir().unwrap();
     let target = dir.path().display().to_string();
-    let server = Server::start(&[&format!("--backup-to={target}"), "--max-txn-ops=3"]);
+    let backup_to = format!("--backup-to={target}");
+    let server = Server::start(&[&backup_to, "--max-txn-ops=3", "--max-batch-keys=10"]);
     let live = endpoint(&server);
-    // That limit applies to the reads, but not to the writes.
-    for count in [2, 5] {
+    // The first limit applies to the reads, and the second one to the writes.
+    for (count, is_split) in [(2, false), (5, false), (6, true)] {
         (0..count).for_each(|number| put(&server, &format!("app/{number}"), "right"));
         succeed(&["now", &live]);
         let time = format!("--time={}", jiff::Timestamp::now());
         (0..2 * count).for_each(|number| put(&server, &format!("app/{number}"), "wrong"));
-        let said = succeed(&["restore", "--from", &target, &time, "--only=/app/", &live]);
-        assert!(!said.contains("do not fit in one transaction"), "{said}");
+        let restore = ["restore", "--from", &target, &time, "--only=/app/", &live];
+        let output = backup(&restore, &[]);
+        assert_eq!(output.status.success(), !is_split, "{}", text(&output));
+        if is_split {
+            assert!(
+                text(&output).contains("--in-parts") && get(&server, "app/0").contains("wrong")
+            );
+            succeed(&[&restore[..], &["--in-parts"]].concat());
+        }
         for number in 0..2 * count {
             let expected = if number < count { "right" } else { "no such key" };
             assert!(get(&server, &format!("app/{number}")).contains(expected));
