@@ -202,9 +202,11 @@ $ callboard put /app/x 1; echo text >template
 OK
 $ { echo first; callboard export /app/ /dev/stdout --format yaml; echo second; } >out
 $ callboard render --once template /dev/fd/3 3>>out
-$ callboard snapshot save /dev/fd/3 3>>out; head -4 out
+$ callboard snapshot save /dev/fd/3 3>>out; head -6 out
 first
+# Exported by Callboard. Incomplete without the closing comment below.
 x: 1
+# End of the export.
 second
 text
 ";
@@ -235,6 +237,46 @@ callboard: out/x.yaml: cannot overwrite the file, or keep its owner and group
 33:33 640 old
 ";
     check_session(&Server::start(&[]), session);
+}
+
+#[test]
+fn new_files_are_private_if_the_command_has_credentials() {
+    let session = "\
+$ callboard put /app/db/password x; echo text >template; callboard user add root:pw; callboard auth enable
+OK
+User root created
+Authentication Enabled
+$ cat >write <<'END'
+> umask $1; mkdir -p $2; cd $2; shift 2
+> callboard render --once ../template conf $@
+> callboard export /app/ app.yaml $@; callboard export /app/ files/ $@
+> echo $(stat -c %a conf app.yaml files files/db files/db/*)
+> END
+$ sh write 022 a --user=root:pw
+callboard: wrote conf
+callboard: only this user can read conf, because its keys were read with credentials; --mode sets other permissions
+600 600 700 700 600
+$ sh write 077 b --user=root:pw --mode=0640
+callboard: wrote conf
+640 640 750 750 640
+$ callboard put /app/db/password y --user=root:pw; callboard put /app/db/user y --user=root:pw; echo other >template
+OK
+OK
+$ sh write 022 b --user=root:pw
+callboard: wrote conf
+640 640 750 750 640 600
+$ sh write 022 b --user=root:pw --mode=0644
+callboard: wrote conf
+644 644 750 750 644 644
+$ callboard export /app/ --mode=0600
+callboard: --mode needs a regular file
+[exit status 128]
+$ callboard auth disable --user=root:pw; sh write 022 c
+Authentication Disabled
+callboard: wrote conf
+644 644 755 755 644 644
+";
+    check_session(&Server::start(&["--bcrypt-cost=4"]), session);
 }
 
 #[test]

@@ -12,7 +12,10 @@ use std::{
 use test_support::{etcd, gate, http::Request, process::Process, server::Server};
 
 use crate::{
-    harness::{command, eventually, output_of, run, run_line, succeed, wait_for_output},
+    harness::{
+        check_session, command, eventually, output_of, run, run_line, run_with_input, succeed,
+        wait_for_output,
+    },
     running::{self, wrapped},
 };
 
@@ -92,9 +95,55 @@ fn export_omits_locks_and_needs_a_decision_on_other_expiring_keys() {
     let output = run_line(&server, "export /app/ app.yaml");
     assert!(output.status == 1 && !server.dir().join("app.yaml").exists(), "{output:?}");
     let output = succeed(&server, "export /app/ --permanent");
-    assert_eq!(output.stdout, "leased: x\nmode: a\nnode:\n  address: x\n");
-    assert_eq!(succeed(&server, "export /app/ --skip-expiring").stdout, "mode: a\n");
-    assert_eq!(succeed(&server, "export /app/node/ --skip-expiring").stdout, "{}\n");
+    assert_eq!(output.stdout, enclosed("leased: x\nmode: a\nnode:\n  address: x\n"));
+    assert_eq!(succeed(&server, "export /app/ --skip-expiring").stdout, enclosed("mode: a\n"));
+    assert_eq!(succeed(&server, "export /app/node/ --skip-expiring").stdout, enclosed("{}\n"));
+}
+
+/// Returns a document as `export` prints it.
+fn enclosed(document: &str) -> String {
+    let opening = "# Exported by Callboard. Incomplete without the closing comment below.";
+    format!("{opening}\n{document}# End of the export.\n")
+}
+
+#[test]
+fn an_export_that_was_cut_off_is_rejected() {
+    let server = Server::start(&[]);
+    for key in ["a", "b"] {
+        succeed(&server, &format!("put /app/{key} 1"));
+    }
+    for format in ["yaml", "toml", "env", "properties", "json"] {
+        let whole = succeed(&server, &format!("export /app/ --format={format}")).stdout;
+        let cut: String = whole.split_inclusive('\n').take(2).collect();
+        for args in [&["apply", "-", "/app/", "--prune"][..], &["import", "/app/", "-"]] {
+            let output = run_with_input(&server, args, &cut);
+            let is_explained = format == "json" || output.stderr.contains("export is incomplete");
+            assert!(output.status == 3 && is_explained, "{format}: {output:?}");
+            let output = run_with_input(&server, args, &whole);
+            assert_eq!(output.stderr, "callboard: no differences\n", "{format}");
+        }
+    }
+}
+
+#[test]
+fn an_export_does_not_leave_the_files_of_deleted_keys() {
+    let session = "\
+$ for key in a/ann a/bob z; do callboard put /app/$key 1; done >/dev/null; callboard export /app/ out/
+$ callboard del /app/a/bob; callboard put /app/z 2
+1
+OK
+$ callboard export /app/ out/
+callboard: files without a matching key: DIR/out/a/bob
+  nothing was written; --prune deletes them
+[exit status 1]
+$ echo $(ls -A out out/a; cat out/z)
+out: a z out/a: ann bob 1
+$ callboard export /app/ out/ --prune; echo $(ls -A out out/a; cat out/z)
+out: a z out/a: ann 2
+";
+    let server = Server::start(&[]);
+    let dir = fs::canonicalize(server.dir()).unwrap();
+    check_session(&server, &session.replace("DIR", dir.to_str().unwrap()));
 }
 
 #[test]
@@ -159,8 +208,8 @@ fn a_busy_key_cancels_only_a_change_that_is_atomic() {
     fs::write(server.dir().join("large.yaml"), document(130)).unwrap();
     for (line, folder, ready, result, count) in [
         ("apply small.yaml", "/a/", "k002", "nothing was written", 1),
-        ("apply large.yaml", "/b/", "do not fit", "129 of 130 keys were written", 130),
-        ("mv /b/", "/c/", "do not fit", "129 of 130 keys were written", 130),
+        ("apply --in-parts large.yaml", "/b/", "do not fit", "129 of 130 keys were written", 130),
+        ("mv --in-parts /b/", "/c/", "do not fit", "129 of 130 keys were written", 130),
     ] {
         let mut command = start_on_terminal(&server, &format!("{line} {folder}"));
         command.wait_for_line(ready);

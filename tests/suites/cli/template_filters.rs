@@ -52,6 +52,7 @@ fn a_misspelled_attribute_fails_wherever_it_is_used() {
         "web | map(attribute='NAME') | select('ne', 1) | list",
         "web | map(attribute='NAME') | select | list",
         "web | selectattr('NAME') | length",
+        "web | rejectattr('NAME', 'none') | length",
         "web | join(',', 'NAME')",
         "web | selectattr('NAME', 'eq', 80) | list",
         "web | sort(attribute='id,NAME') | length",
@@ -63,13 +64,40 @@ fn a_misspelled_attribute_fails_wherever_it_is_used() {
         "service('web', tag=web[0].NAME) | length",
         "service('web', tag=[web[0].NAME]) | length",
         "'{}'.format(web[0].NAME)",
+        "web | map(attribute='NAME') | length",
+        "web | map(attribute='NAME') | slice(2) | length",
+        "web | map(attribute='NAME') | zip([1]) | length",
+        "web | map(attribute='NAME') | map('string') | length",
+        "[web] | map('sum', 'NAME') | length",
+        "web | selectattr('port', 'in', [web[0].NAME]) | length",
+        "([1] * 20 + [web[0].NAME]) | length",
     ] {
         assert_eq!(render(&expression.replace("NAME", "port")).status, 0, "{expression}");
         let output = render(&expression.replace("NAME", "prot"));
         let says_what_to_do = ["prot", "`defined`"].iter().any(|it| output.stderr.contains(it));
         assert!(output.status == 3 && says_what_to_do, "{expression}: {output:?}");
     }
+    for expression in [
+        "web[0].NAME[1:]",
+        "web[0].NAME[::-1] | length",
+        "web[0].NAME | slice(2) | length",
+        "web[0].NAME | zip([1]) | list",
+        "[1] | zip(web[0].NAME) | list",
+        "web[0].NAME | chain([1]) | list",
+        "[1] | chain([2], web[0].NAME) | list",
+        "web[0].NAME | reverse | list",
+        "web[0].NAME | first is defined",
+        "web[0].NAME | select('defined') | list",
+        "dict(web[0].NAME)",
+    ] {
+        assert_eq!(render(&expression.replace("NAME", "tags")).status, 0, "{expression}");
+        let output = render(&expression.replace("NAME", "tgas"));
+        assert!(output.status == 3 && output.stderr.contains("tgas"), "{expression}: {output:?}");
+    }
+    assert!(render("web | lenght").stderr.contains("filter lenght is unknown"));
     for (expression, expected) in [
+        ("web[0].zone | default(web[0].region) | d('abc') | list | first", "a"),
+        ("web[:1][0].address[-2:]", "80"),
         ("web | map(attribute='meta.zone') | select('defined') | list", "[]"),
         ("web | map(attribute='meta.zone') | map('default', 'a') | join", "a"),
         ("web | selectattr('meta.zone', 'defined') | list", "[]"),

@@ -26,7 +26,7 @@ use tempfile::{NamedTempFile, TempPath};
 const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 
 /// The permissions of a file that is written.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// A new file gets these, subject to the umask. An existing file keeps its own.
     IfNew(u32),
@@ -35,7 +35,14 @@ pub enum Mode {
 }
 
 impl Mode {
-    fn exact(self) -> Option<u32> {
+    /// Returns the permissions with which a file is created.
+    pub fn bits(self) -> u32 {
+        let (Mode::IfNew(bits) | Mode::Exact(bits)) = self;
+        bits
+    }
+
+    /// Returns the permissions that replace those of an existing file, if any.
+    pub fn exact(self) -> Option<u32> {
         match self {
             Mode::IfNew(_) => None,
             Mode::Exact(mode) => Some(mode),
@@ -119,8 +126,8 @@ impl AtomicFile {
             }
             file
         } else {
-            let (Mode::IfNew(bits) | Mode::Exact(bits)) = mode;
-            let file = builder.permissions(Permissions::from_mode(bits)).tempfile_in(folder)?;
+            let file =
+                builder.permissions(Permissions::from_mode(mode.bits())).tempfile_in(folder)?;
             apply_mode(file.path(), mode)?;
             file
         };
@@ -172,7 +179,7 @@ impl ClosedFile {
 }
 
 /// Gives a file an exact mode. Only its owner can, so nothing is done if it already has that mode.
-fn apply_mode(path: &Path, mode: Mode) -> io::Result<()> {
+pub fn apply_mode(path: &Path, mode: Mode) -> io::Result<()> {
     match mode {
         Mode::Exact(mode) if fs::metadata(path)?.mode() & 0o777 != mode => {
             fs::set_permissions(path, Permissions::from_mode(mode)).map_err(|error| {

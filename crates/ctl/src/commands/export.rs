@@ -18,17 +18,19 @@ use callboard_client::{
     rpc::api::etcdserverpb::RangeRequest,
     settings::Format,
     system::{
-        atomic_file::{AtomicFile, is_stream, open_stream},
+        atomic_file::{AtomicFile, Mode, is_stream, open_stream},
         signals::before_termination,
     },
 };
 use tempfile::SpooledTempFile;
 
+use super::file_mode::ModeArgs;
 use crate::{
     documents::{
         DocumentFormat,
         files::FilesWriter,
         flat_writer::FlatWriter,
+        markers,
         writer::{DocumentWriter, Syntax},
     },
     keys::{
@@ -50,7 +52,7 @@ const SPOOL_MEMORY_BYTES_MAX: usize = 64 << 20;
 #[command(after_help = "Examples:
   callboard export /app/ app.yaml
   callboard export /app/ | less
-  callboard export /app/ config/    # one file per key")]
+  callboard export /app/ config/ --prune    # one file per key")]
 pub struct ExportArgs {
     /// The folder; "" for all keys
     folder: OsString,
@@ -59,9 +61,11 @@ pub struct ExportArgs {
     /// The format, if it cannot be inferred from the target's name
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<DocumentFormat>,
-    /// Delete files in the target directory that no longer have a matching key
+    /// Delete the files in the target directory that have no matching key, instead of failing
     #[arg(long)]
     prune: bool,
+    #[command(flatten)]
+    mode: ModeArgs,
     /// Omit all keys that expire. `import` and `apply` would recreate them as permanent keys
     #[arg(long)]
     skip_expiring: bool,
@@ -92,6 +96,10 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
             _ => return Err(context.output.unsupported()),
         },
     };
+    if target.is_none_or(is_stream) {
+        args.mode.reject_for_stream()?;
+    }
+    let mode = args.mode.mode(&context.global);
     let name = to_bytes(&args.folder);
     let folder = folder_prefix(&name);
     let mut pages = Pages::new(context, RangeRequest { revision: args.rev, ..range_of(&folder) });
@@ -114,7 +122,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     if target.is_some_and(|target| !is_stream(target)) {
         temporary.remove_on_signal().map_err(failed)?;
     }
-    let mut export = Export::create(target, format, &mut temporary.lock()).map_err(failed)?;
+    let mut export = Export::create(target, format, mode, &mut temporary.lock()).map_err(failed)?;
     let (mut count, mut skipped) = (0_u64, 0);
     loop {
         for key_value in &page.kvs {
@@ -179,7 +187,8 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     Ok(())
 }
 
-/// Deletes or reports files whose keys no longer exist.
+/// Deletes the files that have no matching key. Fails without `--prune`, because `import` and `apply`
+/// would make keys of them.
 fn delete_outdated(
     context: &Context,
     outdated: &[PathBuf],
@@ -193,10 +202,10 @@ fn delete_outdated(
         count => format!(" and {count} more"),
     };
     if !args.prune {
-        let what = format!("{}{others}", first.display());
-        context
-            .note(format_args!("files without a matching key: {what}; use --prune to delete them"));
-        return Ok(());
+        let message = format!("files without a matching key: {}{others}", first.display());
+        return Err(
+            CommandError::failure(message).with_hint("nothing was written; --prune deletes them")
+        );
     }
     if !args.yes && !context.confirm(&format!("Delete {}{others}?", first.display()))? {
         return Err(CommandError::failure("aborted; nothing was written"));
@@ -246,18 +255,19 @@ impl Export {
     fn create(
         target: Option<&Path>,
         format: DocumentFormat,
+        mode: Mode,
         temporary: &mut Option<PathBuf>,
     ) -> io::Result<Export> {
         let output = match target {
             Some(target) if format == DocumentFormat::Files => {
-                let writer = FilesWriter::create(target)?;
+                let writer = FilesWriter::create(target, mode)?;
                 *temporary = Some(writer.staging_path().to_owned());
                 return Ok(Export::Files(writer));
             }
-            None => Destination::stream(io::stdout()),
-            Some(target) if is_stream(target) => Destination::stream(open_stream(target)?),
+            None => Destination::stream(io::stdout(), format)?,
+            Some(target) if is_stream(target) => Destination::stream(open_stream(target)?, format)?,
             Some(target) => {
-                let file = AtomicFile::create(target, 0o666)?;
+                let file = AtomicFile::with_mode(target, mode)?;
                 *temporary = Some(file.path().to_owned());
                 Destination::New(file)
             }
@@ -285,24 +295,31 @@ impl Export {
 
 /// The destination of a document, which gets nothing until the document is complete.
 ///
-/// The beginning of a document is often valid by itself, so a reader of a pipe, such as
-/// `apply --prune`, would take it for the whole folder.
+/// The command can still be killed while it writes to a stream, so a document for a stream is
+/// enclosed in [`markers`]. JSON has no comments, but is invalid if it is cut off.
 enum Destination {
-    Stream { spool: SpooledTempFile, stream: Box<dyn Write> },
+    Stream { spool: SpooledTempFile, stream: Box<dyn Write>, has_markers: bool },
     New(AtomicFile),
 }
 
 impl Destination {
-    fn stream(stream: impl Write + 'static) -> Destination {
-        let spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES_MAX);
-        Destination::Stream { spool, stream: Box::new(stream) }
+    fn stream(stream: impl Write + 'static, format: DocumentFormat) -> io::Result<Destination> {
+        let mut spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES_MAX);
+        let has_markers = format != DocumentFormat::Json;
+        if has_markers {
+            writeln!(spool, "{}", markers::OPENING)?;
+        }
+        Ok(Destination::Stream { spool, stream: Box::new(stream), has_markers })
     }
 
     fn commit(output: BufWriter<Destination>) -> io::Result<()> {
         match output.into_inner().map_err(io::IntoInnerError::into_error)? {
-            Destination::Stream { mut spool, mut stream } => {
+            Destination::Stream { mut spool, mut stream, has_markers } => {
                 spool.rewind()?;
                 io::copy(&mut spool, &mut stream)?;
+                if has_markers {
+                    writeln!(stream, "{}", markers::CLOSING)?;
+                }
                 stream.flush()
             }
             Destination::New(file) => file.commit(),

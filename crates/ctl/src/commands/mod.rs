@@ -24,6 +24,7 @@ mod elect;
 mod endpoint;
 pub mod etcdutl;
 mod export;
+mod file_mode;
 mod get;
 mod history;
 mod import;

@@ -3,6 +3,8 @@
 
 use std::fmt::Write as _;
 
+use super::markers::has_marker;
+
 /// Strings that some YAML parsers interpret as a boolean or null.
 const RESERVED: [&str; 10] = ["~", "null", "true", "false", "yes", "no", "on", "off", "y", "n"];
 
@@ -70,7 +72,7 @@ pub fn yaml_block(text: &str, indent: &str) -> Option<String> {
     let is_shown = |c: char| c == '\n' || c == '\t' || !is_invisible(c);
     let content = text.trim_end_matches('\n');
     let has_lines = text.contains('\n') && !content.trim().is_empty();
-    if !has_lines || !text.chars().all(is_shown) {
+    if !has_lines || has_marker(text) || !text.chars().all(is_shown) {
         return None;
     }
     let mut block = String::from("|");

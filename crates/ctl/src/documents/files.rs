@@ -3,14 +3,17 @@
 use std::{
     collections::BTreeSet,
     ffi::{OsStr, OsString},
-    fs::{self, File, FileType, Permissions},
-    io,
-    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    fs::{self, DirBuilder, File, FileType, Permissions},
+    io::{self, Write as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    },
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
-use callboard_client::system::atomic_file::{copy_access, overwrite};
+use callboard_client::system::atomic_file::{Mode, apply_mode, copy_access, overwrite};
 use tempfile::TempDir;
 
 use super::{
@@ -22,6 +25,7 @@ use super::{
 pub struct FilesWriter {
     target: PathBuf,
     is_new: bool,
+    mode: Mode,
     /// The staging directory: next to a new target, or hidden inside an existing one.
     staging: TempDir,
     /// Keys that are prefixes of the last key, each with whether a folder of the same name exists.
@@ -29,8 +33,9 @@ pub struct FilesWriter {
 }
 
 impl FilesWriter {
-    /// Prepares to write to `target`, which may exist.
-    pub fn create(target: &Path) -> io::Result<FilesWriter> {
+    /// Prepares to write to `target`, which may exist. New directories are accessible to those
+    /// who can read files with `mode`.
+    pub fn create(target: &Path, mode: Mode) -> io::Result<FilesWriter> {
         // Strip the trailing slash; with it, a new directory would have no parent.
         let target: PathBuf = target.components().collect();
         let (target, is_new) = match fs::canonicalize(&target) {
@@ -40,12 +45,15 @@ impl FilesWriter {
         };
         let mut builder = tempfile::Builder::new();
         // The files in an existing target may be less accessible than new ones.
-        let mode = if is_new { 0o777 } else { 0o700 };
-        builder.prefix(".callboard-").permissions(Permissions::from_mode(mode));
+        let bits = if is_new { directory_bits(mode) } else { 0o700 };
+        builder.prefix(".callboard-").permissions(Permissions::from_mode(bits));
         let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
         let staging =
             builder.tempdir_in(if is_new { parent.unwrap_or(Path::new(".")) } else { &target })?;
-        Ok(FilesWriter { target, is_new, staging, prefixes: Vec::new() })
+        if is_new {
+            apply_directory_mode(staging.path(), mode)?;
+        }
+        Ok(FilesWriter { target, is_new, mode, staging, prefixes: Vec::new() })
     }
 
     /// Returns the temporary directory.
@@ -66,9 +74,12 @@ impl FilesWriter {
         }
         let path = staging.join(file_of_key(key, false));
         if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+            create_directories(folder, self.mode)?;
         }
-        fs::write(path, value)?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(self.mode.bits());
+        options.open(&path)?.write_all(value)?;
+        apply_mode(&path, self.mode)?;
         self.prefixes.push((key.to_owned(), false));
         Ok(())
     }
@@ -87,8 +98,34 @@ impl FilesWriter {
         if self.is_new {
             return fs::rename(self.staging.keep(), &self.target);
         }
-        place(self.staging.path(), &self.target)
+        place(self.staging.path(), &self.target, self.mode)
     }
+}
+
+/// Returns the permissions of a new directory for files with `mode`.
+fn directory_bits(mode: Mode) -> u32 {
+    let bits = mode.bits();
+    0o700 | bits | ((bits & 0o444) >> 2)
+}
+
+/// Undoes the effect of the umask on a new directory if `mode` is exact. An inherited set-group-ID
+/// bit stays.
+fn apply_directory_mode(path: &Path, mode: Mode) -> io::Result<()> {
+    if mode.exact().is_none() {
+        return Ok(());
+    }
+    let inherited = fs::metadata(path)?.permissions().mode() & 0o2000;
+    fs::set_permissions(path, Permissions::from_mode(inherited | directory_bits(mode)))
+}
+
+/// Creates a directory and its missing parents, for files with `mode`.
+fn create_directories(path: &Path, mode: Mode) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|path| !path.is_dir()).collect();
+    for path in missing.into_iter().rev() {
+        DirBuilder::new().mode(directory_bits(mode)).create(path)?;
+        apply_directory_mode(path, mode)?;
+    }
+    Ok(())
 }
 
 /// Lists a directory's non-hidden entries with their types. Symlinks are not followed.
@@ -129,14 +166,14 @@ fn find_outdated(new: &Path, old: &Path, outdated: &mut Vec<PathBuf>) -> io::Res
 
 /// Moves new files and directories into place. Symlinks are replaced, never followed, so nothing
 /// outside `old` is modified.
-fn place(new: &Path, old: &Path) -> io::Result<()> {
+fn place(new: &Path, old: &Path, mode: Mode) -> io::Result<()> {
     let (folders, files): (Vec<_>, Vec<_>) =
         list(new)?.into_iter().partition(|(_, kind)| kind.is_dir());
     for (name, _) in folders {
         let (from, to) = (new.join(&name), old.join(&name));
         match fs::symlink_metadata(&to) {
             Ok(metadata) if metadata.is_dir() => {
-                place(&from, &to)?;
+                place(&from, &to, mode)?;
                 continue;
             }
             // The value of a key that is now also a folder.
@@ -155,16 +192,24 @@ fn place(new: &Path, old: &Path) -> io::Result<()> {
         if to.is_dir() {
             (to, other) = (other, to);
         }
+        // The value of a key that has ceased to be a folder keeps its permissions.
+        if fs::symlink_metadata(&to).is_err()
+            && fs::symlink_metadata(&other).is_ok_and(|metadata| metadata.is_file())
+        {
+            fs::rename(&other, &to)?;
+        }
         let mut is_in_place = false;
         if let Ok(metadata) = fs::symlink_metadata(&to)
             && metadata.is_file()
         {
             if metadata.len() == fs::metadata(&from)?.len() && fs::read(&to)? == fs::read(&from)? {
+                apply_mode(&to, mode)?;
                 continue;
             }
-            is_in_place = !copy_access(&File::open(&from)?, &to, &metadata, None)?;
+            is_in_place = !copy_access(&File::open(&from)?, &to, &metadata, mode.exact())?;
         }
         if is_in_place {
+            apply_mode(&to, mode)?;
             overwrite(&to, File::open(from)?)?;
         } else {
             fs::rename(from, to)?;
@@ -242,7 +287,7 @@ mod tests {
     use super::*;
 
     fn export(target: &Path, keys: &[(&str, &str)]) -> io::Result<Vec<PathBuf>> {
-        let mut writer = FilesWriter::create(target)?;
+        let mut writer = FilesWriter::create(target, Mode::IfNew(0o666))?;
         for (key, value) in keys {
             writer.add(key.as_bytes(), value.as_bytes())?;
         }

@@ -8,7 +8,7 @@ use std::{
 
 use callboard_client::{output::without_control_characters, system::subprocess::variable_name};
 
-use super::DocumentFormat;
+use super::{DocumentFormat, markers::has_marker};
 
 /// Writes one assignment per key. A key that the format cannot represent causes an error of the
 /// kind `InvalidData`.
@@ -71,13 +71,15 @@ fn env_value(value: &str) -> String {
     if value.chars().all(|c| c.is_ascii_alphanumeric() || "_-+./:,@%".contains(c)) {
         return value.to_owned();
     }
-    if !value.contains(['\'', '\r', '\\']) {
+    let escapes_lines = value.contains('\n') && has_marker(value);
+    if !escapes_lines && !value.contains(['\'', '\r', '\\']) {
         return format!("'{value}'");
     }
     let mut quoted = String::from('"');
     for c in value.chars() {
         match c {
             '\r' => quoted.push_str("\\r"),
+            '\n' if escapes_lines => quoted.push_str("\\n"),
             '"' | '\\' | '$' | '`' => quoted.extend(['\\', c]),
             c => quoted.push(c),
         }

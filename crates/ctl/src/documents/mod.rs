@@ -11,6 +11,7 @@ mod escape;
 mod file_names;
 pub mod files;
 pub mod flat_writer;
+pub mod markers;
 pub mod reader;
 pub mod source;
 pub mod writer;
@@ -104,5 +105,59 @@ impl Document {
         }
         let entries = self.entries.into_iter();
         Ok(entries.map(|(key, value)| ([&folder[..], &key].concat().into(), value)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        DocumentFormat,
+        flat_writer::FlatWriter,
+        markers::{CLOSING, OPENING},
+        reader,
+        writer::{DocumentWriter, Syntax},
+    };
+
+    fn export(format: DocumentFormat, entries: &[(&str, &str)]) -> String {
+        let start = format!("{OPENING}\n").into_bytes();
+        let text = if matches!(format, DocumentFormat::Env | DocumentFormat::Properties) {
+            let mut writer = FlatWriter::new(start, format);
+            for (key, value) in entries {
+                writer.add(key.as_bytes(), value.as_bytes()).unwrap();
+            }
+            writer.finish()
+        } else {
+            let syntax = if format == DocumentFormat::Toml { Syntax::Toml } else { Syntax::Yaml };
+            let mut writer = DocumentWriter::new(start, syntax);
+            for (key, value) in entries {
+                writer.add(key.as_bytes(), value.as_bytes()).unwrap();
+            }
+            writer.finish().unwrap()
+        };
+        format!("{}{CLOSING}\n", String::from_utf8(text).unwrap())
+    }
+
+    #[test]
+    fn no_cut_of_an_export_is_taken_for_a_document_with_keys() {
+        use DocumentFormat::{Env, Properties, Toml, Yaml};
+        let (opening, closing) = (format!("x\n{OPENING}\ny"), format!("x\n {CLOSING}\ny"));
+        let entries = [("a", &*closing), ("b", &opening), ("c", "é"), ("d", "two\nlines\n\n")];
+        let expected =
+            entries.map(|(key, value)| (key.to_owned().into(), value.to_owned().into())).to_vec();
+        for format in [Yaml, Toml, Env, Properties] {
+            let text = export(format, &entries);
+            for text in [text.clone(), text.replace('\n', "\r\n")] {
+                for length in 0..=text.len() {
+                    let read = reader::read(&text.as_bytes()[..length], Some(format), &[]);
+                    let keys = read.map(|(document, _)| document.entries).unwrap_or_default();
+                    let is_whole = length >= text.trim_end().len();
+                    assert_eq!(
+                        keys,
+                        if is_whole { &expected[..] } else { &[] },
+                        "{length}: {text}"
+                    );
+                }
+            }
+        }
     }
 }

@@ -9,6 +9,7 @@ mod reload;
 mod shell;
 mod target;
 mod template;
+mod undefined;
 
 use std::{
     path::{Path, PathBuf},
@@ -32,10 +33,10 @@ use self::{
     keeper::FileKeeper,
     reload::Reload,
     shell::Shell,
-    target::{Target, TargetOptions, parse_mode},
+    target::{Target, TargetOptions},
     template::{Rendered, Template},
 };
-use super::services::parse_prefix;
+use super::{file_mode::ModeArgs, services::parse_prefix};
 use crate::{
     instance::{Instance, Prepared, Recipe, RollingArgs, engine::Policy},
     keys::{
@@ -85,9 +86,8 @@ pub struct RenderArgs {
     /// How long --check and --reload may run before they are stopped and retried. 0 means no limit
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     exec_timeout: Duration,
-    /// The permissions of the file, in octal, such as 0600. Without this, an existing file keeps its own
-    #[arg(long, value_name = "MODE", value_parser = parse_mode)]
-    mode: Option<u32>,
+    #[command(flatten)]
+    mode: ModeArgs,
     /// Render the file once and exit
     #[arg(long)]
     once: bool,
@@ -122,11 +122,11 @@ impl RenderArgs {
         Some(self.exec_timeout).filter(|timeout| !timeout.is_zero())
     }
 
-    fn target_options(&self) -> TargetOptions<'_> {
+    fn target_options(&self, context: &Context) -> TargetOptions<'_> {
         TargetOptions {
             path: &self.file,
             check: self.check.as_deref(),
-            mode: self.mode,
+            mode: self.mode.mode(&context.global),
             tracks_edits: self.watcher.is_some(),
         }
     }
@@ -145,8 +145,8 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     if args.watcher.is_some() && args.is_stream() {
         return Err(CommandError::arguments("--watcher needs a file that is kept up to date"));
     }
-    if args.mode.is_some() && args.is_stream() {
-        return Err(CommandError::arguments("--mode needs a regular file"));
+    if args.is_stream() {
+        args.mode.reject_for_stream()?;
     }
     let (source, mut opened) = (KeySource::new(context, &args.cache)?, None);
     let open = Box::pin(async {
@@ -166,7 +166,7 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
             context,
             is_once: args.once,
             shell: &shell,
-            target: Target::new(context, args.target_options(), &shell),
+            target: Target::new(context, args.target_options(context), &shell),
             reload: Reload::new(args.reload.as_deref(), &shell, &args.file),
             signal: &mut signal,
         };

@@ -21,10 +21,8 @@ use super::{
     reload::{FailedReload, Reload},
     shell::{Shell, retry_delay},
 };
-use crate::keys::version::KeysVersion;
+use crate::{commands::file_mode::PRIVATE, keys::version::KeysVersion};
 
-/// The mode of a new file without `--mode`, before the umask applies.
-const DEFAULT_MODE: u32 = 0o666;
 /// The retry delay after a failure to write the file.
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the file's metadata is compared with that of the last inspection.
@@ -35,8 +33,7 @@ const EDIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct TargetOptions<'a> {
     pub path: &'a Path,
     pub check: Option<&'a str>,
-    /// The exact mode of the file.
-    pub mode: Option<u32>,
+    pub mode: Mode,
     /// Whether an edit is noticed, and stays until the keys change.
     pub tracks_edits: bool,
 }
@@ -93,7 +90,7 @@ impl<'a> Target<'a> {
     /// Returns whether the file must be replaced with `text`, which the keys of `version` produce.
     pub fn is_outdated(&mut self, text: &str, version: KeysVersion) -> bool {
         let actual = fs::read(self.options.path).ok();
-        let has_mode = self.options.mode.is_none_or(|mode| {
+        let has_mode = self.options.mode.exact().is_none_or(|mode| {
             fs::metadata(self.options.path).is_ok_and(|metadata| metadata.mode() & 0o777 == mode)
         });
         let installed = self.installed.as_mut().filter(|installed| installed.text == text);
@@ -125,7 +122,7 @@ impl<'a> Target<'a> {
             retry_delay: WRITE_RETRY_DELAY,
         };
         let mut content = text.as_bytes().to_vec();
-        let mode = mode.map_or(Mode::IfNew(DEFAULT_MODE), Mode::Exact);
+        let is_new = !path.exists();
         if let Some(check) = check {
             let mut file = AtomicFile::with_mode(path, mode).map_err(failed)?;
             file.write_all(&content).map_err(failed)?;
@@ -140,6 +137,12 @@ impl<'a> Target<'a> {
         }
         self.record(text, content, version);
         self.context.note(format_args!("wrote {name}"));
+        if is_new && mode == PRIVATE {
+            self.context.note(format_args!(
+                "only this user can read {name}, because its keys were read with credentials; \
+                 --mode sets other permissions"
+            ));
+        }
         Ok(())
     }
 
@@ -220,17 +223,6 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Parses the octal value of `--mode`.
-pub fn parse_mode(text: &str) -> Result<u32, &'static str> {
-    let digits = text.strip_prefix("0o").unwrap_or(text);
-    match u32::from_str_radix(digits, 8) {
-        Ok(_) if digits.starts_with('+') => Err("expected an octal mode such as 0600"),
-        Ok(mode @ 0o400..=0o777) => Ok(mode),
-        Ok(_) => Err("the mode must be from 0400 to 0777, so that the owner can read the file"),
-        Err(_) => Err("expected an octal mode such as 0600"),
-    }
-}
-
 /// Substitutes the path for `{}` in a command, or appends it if there is no placeholder.
 fn with_path(command: &str, path: &Path) -> String {
     let path = shell_quoted(&path.to_string_lossy());
@@ -250,16 +242,6 @@ mod tests {
             ("check {}", "/it's here", r#"check '/it'"'"'s here'"#),
         ] {
             assert_eq!(with_path(command, Path::new(path)), expected);
-        }
-    }
-
-    #[test]
-    fn a_mode_is_octal_and_lets_the_owner_read() {
-        for text in ["640", "0640", "0o640"] {
-            assert_eq!(parse_mode(text), Ok(0o640), "{text}");
-        }
-        for text in ["", "u=rw", "+640", "680", "60", "0200", "4755"] {
-            assert!(parse_mode(text).is_err(), "{text}");
         }
     }
 }

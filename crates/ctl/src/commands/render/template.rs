@@ -28,6 +28,7 @@ use super::{
     comparisons, conditions,
     filters::{self, failed},
     functions::{self, Fetch, Purpose},
+    undefined,
 };
 use crate::{
     commands::services::explain_unreadable_drains, documents::reader::suspect_character,
@@ -78,7 +79,7 @@ impl Template {
             .map_err(|error| CommandError::input(format!("{name}: {error}")))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
         let mut environment = new_environment(directory).map_err(|error| describe(&error))?;
-        let source = conditions::guard(&text, environment.syntax());
+        let source = guard(&text, environment.syntax());
         environment.add_template_owned(name.clone(), source).map_err(|error| describe(&error))?;
         let variables = context.environment.iter().filter_map(|(name, value)| {
             Some((name.to_str()?.to_owned(), value.to_str()?.to_owned()))
@@ -154,12 +155,18 @@ fn new_environment(directory: PathBuf) -> Result<Environment<'static>, Error> {
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     environment.set_loader(move |name| {
         let source = load_included(&directory, name)?;
-        Ok(source.map(|source| conditions::guard(&source, &syntax)))
+        Ok(source.map(|source| guard(&source, &syntax)))
     });
     comparisons::add_to(&mut environment);
     conditions::add_to(&mut environment);
     filters::add_to(&mut environment);
+    undefined::add_to(&mut environment);
     Ok(environment)
+}
+
+/// Inserts the checks for which the engine has no hooks into the source of a template.
+fn guard(source: &str, syntax: &SyntaxConfig) -> String {
+    conditions::guard(&undefined::guard(source, syntax), syntax)
 }
 
 /// Reads an included template. Its name may come from a key, so it must not leave the directory.

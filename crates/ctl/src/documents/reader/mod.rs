@@ -22,7 +22,7 @@ use self::{
     problems::Problems,
     tree::{ListStyle, Node},
 };
-use super::{Document, DocumentFormat};
+use super::{Document, DocumentFormat, markers};
 
 /// The keys of a document, and the warnings about it.
 pub type Parsed = (Document, Vec<Problem>);
@@ -32,6 +32,8 @@ pub type Parsed = (Document, Vec<Problem>);
 pub enum DocumentError {
     /// The bytes are not text.
     Encoding(DecodeError),
+    /// It is an export without its closing comment.
+    Truncated,
     Invalid {
         /// The errors, in the order of the document.
         errors: Vec<Problem>,
@@ -50,6 +52,10 @@ impl DocumentError {
         };
         match self {
             DocumentError::Encoding(error) => format!("{name}: {error}"),
+            DocumentError::Truncated => format!(
+                "{name}: the export is incomplete, because it lacks its closing comment\n\
+                 repeat the export, or remove its opening comment if you have shortened it yourself"
+            ),
             DocumentError::Invalid { errors, detected } => {
                 let hint = detected.map(|format| {
                     format!(
@@ -90,6 +96,9 @@ pub fn read(
     };
     if text.contains('\r') {
         text = text.replace("\r\n", "\n").replace('\r', "\n").into();
+    }
+    if markers::is_truncated(&text) {
+        return Err(DocumentError::Truncated);
     }
     let detected = match format {
         Some(format) => format,

@@ -1,16 +1,14 @@
 //! Corrects the engine's own filters where they hide a mistake, or differ from Jinja2's.
 
-use std::{borrow::Cow, fmt::Write as _, sync::LazyLock};
+use std::{fmt::Write as _, sync::LazyLock};
 
 use minijinja::{
     Environment, Error, ErrorKind, State, UndefinedBehavior, Value, filters, functions,
-    value::{Kwargs, Rest, ValueKind, ValueOrKwargs, from_args},
+    value::{Kwargs, Rest, ValueKind},
 };
 
 use super::{
-    arguments::{
-        bind, check_condition, failed, is_set, require_defined, text_of, with_sorted_keys,
-    },
+    arguments::{bind, is_set, require_defined, text_of, with_sorted_keys},
     encodings::is_unprintable,
 };
 
@@ -22,73 +20,11 @@ static ORIGINALS: LazyLock<Environment<'static>> = LazyLock::new(|| {
     environment
 });
 
-/// The filters that would treat an undefined item or attribute as empty, equal to others, or absent.
-/// Each has the position of its parameter `attribute`, unless that is passed only by name.
-const CHECKED: [(&str, Option<usize>); 22] = [
-    ("capitalize", None),
-    ("dictsort", None),
-    ("e", None),
-    ("escape", None),
-    ("format", None),
-    ("groupby", Some(1)),
-    ("join", Some(2)),
-    ("lower", None),
-    ("max", None),
-    ("min", None),
-    ("pluralize", None),
-    ("pprint", None),
-    ("replace", None),
-    ("safe", None),
-    ("sort", None),
-    ("string", None),
-    ("sum", Some(1)),
-    ("title", None),
-    ("trim", None),
-    ("unique", None),
-    ("upper", None),
-    ("urlencode", None),
-];
-/// The tests whose purpose includes undefined values.
-const PRESENCE_TESTS: [&str; 3] = ["defined", "undefined", "none"];
 /// The characters at which Python's `splitlines` splits.
 const LINE_BREAKS: [char; 10] =
     ['\n', '\r', '\x0b', '\x0c', '\x1c', '\x1d', '\x1e', '\u{85}', '\u{2028}', '\u{2029}'];
 
 pub fn add_to(environment: &mut Environment<'_>) {
-    for (name, attribute_index) in CHECKED {
-        environment.add_filter(name, move |state: &State, arguments: Rest<ValueOrKwargs>| {
-            let arguments = arguments.into_values();
-            check_arguments(state, &arguments, attribute_index)?;
-            original(name, &arguments)
-        });
-    }
-    for (name, select) in [("select", filters::select as Select), ("reject", filters::reject)] {
-        environment.add_filter(
-            name,
-            move |state: &mut State,
-                  items: Value,
-                  test: Option<String>,
-                  rest: Rest<ValueOrKwargs>| {
-                check_selection(state, &items, None, test.as_deref())?;
-                select(state, items, test.map(Cow::Owned), rest)
-            },
-        );
-    }
-    for (name, select) in
-        [("selectattr", filters::selectattr as SelectBy), ("rejectattr", filters::rejectattr)]
-    {
-        environment.add_filter(
-            name,
-            move |state: &mut State,
-                  items: Value,
-                  path: String,
-                  test: Option<String>,
-                  rest: Rest<ValueOrKwargs>| {
-                check_selection(state, &items, Some(&path), test.as_deref())?;
-                select(state, items, path.into(), test.map(Cow::Owned), rest)
-            },
-        );
-    }
     environment.add_filter("indent", indent);
     environment.add_filter("striptags", striptags);
     environment.add_filter("tojson", tojson);
@@ -96,76 +32,8 @@ pub fn add_to(environment: &mut Environment<'_>) {
     environment.add_function("dict", dict);
 }
 
-type Selected = Result<Vec<Value>, Error>;
-type Select = fn(&mut State, Value, Option<Cow<'_, str>>, Rest<ValueOrKwargs>) -> Selected;
-type SelectBy =
-    fn(&mut State, Value, Cow<'_, str>, Option<Cow<'_, str>>, Rest<ValueOrKwargs>) -> Selected;
-
 fn original(name: &str, arguments: &[Value]) -> Result<Value, Error> {
     ORIGINALS.empty_state().apply_filter(name, arguments)
-}
-
-/// Fails if an argument contains an undefined value, or an item lacks the attribute to be used.
-fn check_arguments(
-    state: &State,
-    arguments: &[Value],
-    attribute_index: Option<usize>,
-) -> Result<(), Error> {
-    arguments.iter().try_for_each(|argument| require_defined(state, argument))?;
-    let (positional, named): (&[Value], Kwargs) = from_args(arguments)?;
-    let by_position = attribute_index.and_then(|index| positional.get(index)).cloned();
-    let paths = by_position.or(named.peek::<Option<Value>>("attribute")?);
-    if let (Some(items), Some(paths)) = (positional.first(), paths.as_ref().and_then(Value::as_str))
-        && !named.has("default")
-    {
-        for item in items.try_iter()? {
-            // `sort` accepts several attributes.
-            for path in paths.split(',') {
-                require_attribute(&item, path.trim())?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Fails if a selection would compare an undefined value, or take `"false"` for true.
-fn check_selection(
-    state: &State,
-    items: &Value,
-    path: Option<&str>,
-    test: Option<&str>,
-) -> Result<(), Error> {
-    if test.is_some_and(|test| PRESENCE_TESTS.contains(&test)) {
-        return Ok(());
-    }
-    for item in items.try_iter()? {
-        match path {
-            Some(path) => require_attribute(&item, path)?,
-            None if item.is_undefined() => require_defined(state, &item)?,
-            None => {}
-        }
-        if test.is_none() {
-            check_condition(&path.map_or_else(|| item.clone(), |path| attribute(&item, path)))?;
-        }
-    }
-    Ok(())
-}
-
-/// Looks up a path such as `meta.zone` or `tags.0`.
-fn attribute(item: &Value, path: &str) -> Value {
-    path.split('.').fold(item.clone(), |value, name| {
-        let key = name.parse::<usize>().map_or_else(|_| name.into(), Value::from);
-        value.get_item(&key).unwrap_or_default()
-    })
-}
-
-fn require_attribute(item: &Value, path: &str) -> Result<(), Error> {
-    if attribute(item, path).is_undefined() {
-        return Err(failed(format!(
-            "an item has no attribute {path:?}; to skip such items, use selectattr({path:?}, \"defined\")"
-        )));
-    }
-    Ok(())
 }
 
 /// Indents lines. Unlike the engine's filter, this keeps the last line break.
@@ -226,8 +94,16 @@ fn truncate(
 }
 
 /// Creates a map from another map or from a list of pairs, and from named arguments.
-fn dict(value: Option<Value>, named: Kwargs) -> Result<Value, Error> {
-    let map = match value {
+fn dict(state: &State, rest: Rest<Value>, named: Kwargs) -> Result<Value, Error> {
+    let value = match &rest[..] {
+        [] => None,
+        [value] => Some(value.clone()),
+        _ => return Err(ErrorKind::TooManyArguments.into()),
+    };
+    if let Some(value) = value.as_ref().filter(|value| value.is_undefined()) {
+        require_defined(state, value)?;
+    }
+    let map = match value.filter(|value| !value.is_none()) {
         Some(pairs) if matches!(pairs.kind(), ValueKind::Seq | ValueKind::Iterable) => {
             let pairs = pairs.try_iter()?.map(|pair| {
                 let pair = <[Value; 2]>::try_from(pair.try_iter()?.collect::<Vec<_>>());

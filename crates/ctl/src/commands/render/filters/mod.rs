@@ -16,10 +16,19 @@ use minijinja_contrib::pycompat;
 
 pub use self::arguments::{Binary, check_condition, failed, parse_bool, require_defined};
 
+/// The method that returns its receiver, unless that is undefined.
+pub const SLICE_METHOD: &str = "_sliced";
+
 /// Adds the filters, and Python's string and dictionary methods.
 pub fn add_to(environment: &mut Environment<'_>) {
     minijinja_contrib::add_to_environment(environment);
     environment.set_unknown_method_callback(|state, value, method, arguments| {
+        if method == SLICE_METHOD {
+            if value.is_undefined() {
+                require_defined(state, value)?;
+            }
+            return Ok(value.clone());
+        }
         if matches!(method, "join" | "format") {
             arguments.iter().try_for_each(|argument| require_defined(state, argument))?;
         }
