@@ -234,7 +234,7 @@ fn an_instance_that_has_deregistered_skips_the_shutdown_delay() {
 }
 
 #[test]
-fn edits_are_undone_with_and_without_read_permission() {
+fn edits_are_undone_which_requires_read_permission() {
     let server = Server::start(&["--bcrypt-cost=4"]);
     let as_root = |command: &str| {
         let output =
@@ -252,30 +252,26 @@ fn edits_are_undone_with_and_without_read_permission() {
     ] {
         as_root(command);
     }
+    // It could not tell a deletion from the registration of its successor.
+    let mut running = register(&server, &["--user=ann:ann"]);
+    running.wait_for_line("without read and write permission");
+    assert_eq!((running.wait_exit().code(), &*as_root("services")), (Some(1), ""));
+
+    as_root("role grant-permission web readwrite /services/web/ --prefix");
     let edit = "put /services/web/10.0.0.1-80 10.0.0.1:81";
-    for user in ["--user=root:root", "--user=ann:ann"] {
-        let mut running = register(&server, &[user, "--ttl=2s"]);
-        running.wait_for_line(REGISTERED);
-        for command in [edit, "del /services/web/10.0.0.1-80"] {
-            as_root(command);
-            running.wait_for_line(REGISTERED);
-            let is_restored = || as_root("services web").contains("\t10.0.0.1:80\t");
-            eventually(|| is_restored().then_some(()).ok_or((user, command)));
-        }
-        // The edit and the signal now arrive together.
-        running.signal(Signal::STOP);
-        as_root(edit);
-        running.signal(Signal::TERM);
-        running.signal(Signal::CONT);
-        // Without read permission, the edit could be the registration of a replacement.
-        let is_reader = user.contains("root");
-        running.wait_for_line(if is_reader { ": deregistered" } else { "may remain" });
-        assert!(running.wait_exit().success());
-        assert_eq!(as_root("services web").is_empty(), is_reader);
-    }
     let mut running = register(&server, &["--user=ann:ann"]);
     running.wait_for_line(REGISTERED);
+    for command in [edit, "del /services/web/10.0.0.1-80"] {
+        as_root(command);
+        running.wait_for_line(REGISTERED);
+        let is_restored = || as_root("services web").contains("\t10.0.0.1:80\t");
+        eventually(|| is_restored().then_some(()).ok_or(command));
+    }
+    // The edit and the signal now arrive together.
+    running.signal(Signal::STOP);
+    as_root(edit);
     running.signal(Signal::TERM);
+    running.signal(Signal::CONT);
     running.wait_for_line(": deregistered");
     assert!(running.wait_exit().success() && as_root("services web").is_empty());
 }

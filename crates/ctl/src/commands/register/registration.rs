@@ -10,9 +10,8 @@ use callboard_client::{
     rpc::{
         RpcError,
         api::etcdserverpb::{
-            Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-            LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-            WatchCreateRequest,
+            Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+            RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
             compare::{CompareResult, CompareTarget, TargetUnion},
             request_op::Request,
         },
@@ -50,10 +49,6 @@ pub struct Registration<'a> {
     has_succeeded: Cell<bool>,
     /// Whether the key has been stored since the last deregistration.
     is_stored: Cell<bool>,
-    /// Whether an unreadable key still had the lease when its deregistration began.
-    was_attached: Cell<bool>,
-    /// Whether the user has been told that the key is not readable.
-    has_noted_unreadable: Cell<bool>,
 }
 
 /// The state of the instance's key, compared with what this command wrote.
@@ -67,8 +62,6 @@ enum KeyState {
     Edited(i64),
     /// It has another lease, so it belongs to another client, such as this instance's replacement.
     TakenOver,
-    /// The user may not read it.
-    Unreadable,
 }
 
 impl<'a> Registration<'a> {
@@ -89,8 +82,6 @@ impl<'a> Registration<'a> {
             lease: Cell::new(None),
             has_succeeded: Cell::new(false),
             is_stored: Cell::new(false),
-            was_attached: Cell::new(false),
-            has_noted_unreadable: Cell::new(false),
         }
     }
 
@@ -133,7 +124,6 @@ impl<'a> Registration<'a> {
                 Ok(renewer) => {
                     self.has_succeeded.set(true);
                     self.is_stored.set(true);
-                    self.was_attached.set(false);
                     last_error.clear();
                     self.context.note(format_args!("registered {key}"));
                     let earliest_retry = Instant::now() + RETRY_DELAY;
@@ -142,7 +132,10 @@ impl<'a> Registration<'a> {
                     sleep_until(earliest_retry).await; // another client may keep undoing the write
                 }
                 Err(error) if !self.has_succeeded.get() && error.is_permanent() => {
-                    return CommandError::from(error).with_hint(format!("cannot register {key}"));
+                    let is_denied = error.is(ServerErrorKind::PermissionDenied);
+                    let cause = if is_denied { " without read and write permission" } else { "" };
+                    let hint = format!("cannot register {key}{cause}");
+                    return CommandError::from(error).with_hint(hint);
                 }
                 Err(error) => {
                     let error = CommandError::from(error);
@@ -160,6 +153,10 @@ impl<'a> Registration<'a> {
     /// Stores the key. Returns a renewer for its lease.
     async fn store(&self) -> Result<LeaseRenewer<'a>, RpcError> {
         let limit = self.context.global.command_timeout();
+        if !self.has_succeeded.get() {
+            // A user who may not read the key cannot tell its deletion from a successor's registration.
+            self.inspect(limit).await?;
+        }
         loop {
             let known = self.lease.get();
             let (lease, ttl) = if let Some(lease) = known {
@@ -222,18 +219,6 @@ impl<'a> Registration<'a> {
             match state {
                 KeyState::Missing => return "the key was deleted",
                 KeyState::Edited(_) => return "the key was modified by another client",
-                KeyState::Unreadable => {
-                    if !self.has_noted_unreadable.replace(true) {
-                        self.context.note(format_args!(
-                            "no permission to read {key}; a deletion is noticed only once per TTL, \
-                             and a new value is not noticed if it keeps the lease"
-                        ));
-                    }
-                    sleep(Duration::from_secs(self.ttl_seconds as u64)).await;
-                    if matches!(self.is_attached(limit).await, Ok(false)) {
-                        return "the key was deleted or overwritten";
-                    }
-                }
                 KeyState::Intact | KeyState::TakenOver => {
                     if state == KeyState::TakenOver && previous != state {
                         self.context.note(format_args!(
@@ -247,15 +232,10 @@ impl<'a> Registration<'a> {
         }
     }
 
-    /// Reads the key. Returns its state, and the store's revision if it is readable.
+    /// Reads the key. Returns its state, and the store's revision.
     async fn inspect(&self, limit: Duration) -> Result<(KeyState, i64), RpcError> {
         let request = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
-        let response = match self.client.call(request, limit).await {
-            Err(error) if error.is(ServerErrorKind::PermissionDenied) => {
-                return Ok((KeyState::Unreadable, 0));
-            }
-            response => response?,
-        };
+        let response = self.client.call(request, limit).await?;
         let lease = self.lease.get().map(|(id, _)| id);
         let state = match response.kvs.first() {
             None => KeyState::Missing,
@@ -264,16 +244,6 @@ impl<'a> Registration<'a> {
             Some(found) => KeyState::Edited(found.mod_revision),
         };
         Ok((state, response.header.map_or(0, |header| header.revision)))
-    }
-
-    /// Whether a key that the user may not read may still be attached to the lease. Listing the keys
-    /// of the lease is denied for exactly as long as it is.
-    async fn is_attached(&self, limit: Duration) -> Result<bool, RpcError> {
-        let Some((id, _)) = self.lease.get() else { return Ok(false) };
-        match self.client.call(LeaseTimeToLiveRequest { id, keys: true }, limit).await {
-            Err(error) if error.is(ServerErrorKind::PermissionDenied) => Ok(true),
-            response => Ok(response?.keys.contains(&self.key)),
-        }
     }
 
     /// Returns when the key may have changed after `revision`, or the cluster been restored.
@@ -310,15 +280,10 @@ impl<'a> Registration<'a> {
             }
         };
         self.is_stored.set(false);
-        self.context.note(format_args!(
-            "{}",
-            match state {
-                KeyState::Missing => format!("deregistered {key}"),
-                KeyState::Unreadable =>
-                    format!("{key} no longer had this command's lease, and may remain"),
-                _ => format!("{key} remains, because another client has written it"),
-            }
-        ));
+        self.context.note(match state {
+            KeyState::Missing => format!("deregistered {key}"),
+            _ => format!("{key} remains, because another client has written it"),
+        });
         Ok(())
     }
 
@@ -327,9 +292,6 @@ impl<'a> Registration<'a> {
     async fn try_remove(&self, deadline: Instant) -> Result<Option<KeyState>, RpcError> {
         let limit = || deadline - Instant::now();
         if let Some((id, _)) = self.lease.get() {
-            if self.is_stored.get() && self.inspect(limit()).await?.0 == KeyState::Unreadable {
-                self.was_attached.set(self.was_attached.get() || self.is_attached(limit()).await?);
-            }
             match self.client.call(LeaseRevokeRequest { id }, limit()).await {
                 Err(error) if !error.is(ServerErrorKind::LeaseNotFound) => return Err(error),
                 _ => self.lease.set(None),
@@ -339,12 +301,7 @@ impl<'a> Registration<'a> {
             return Ok(None);
         }
         let (state, _) = self.inspect(limit()).await?;
-        let revision = match state {
-            KeyState::Edited(revision) => revision,
-            // Deleting it blindly could remove a replacement.
-            KeyState::Unreadable if self.was_attached.get() => return Ok(Some(KeyState::Missing)),
-            _ => return Ok(Some(state)),
-        };
+        let KeyState::Edited(revision) = state else { return Ok(Some(state)) };
         let compare = vec![Compare {
             key: self.key.clone(),
             target: CompareTarget::Mod.into(),
