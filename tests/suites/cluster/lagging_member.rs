@@ -189,17 +189,26 @@ fn a_heartbeat_counts_through_a_member_that_has_not_applied_the_registration() {
 
 #[test]
 fn the_put_command_renews_a_key_that_its_member_has_not_applied() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[FAST_BCRYPT]);
     let leader = cluster.leader();
     let (leader, follower) = (&cluster[leader], &cluster[(leader + 1) % 3]);
-    expect(follower, "put /other 1", "OK");
-    let _tracer = freeze_store(follower);
-    expect(leader, "put /web up --ttl=600s", "OK");
-    let endpoints = format!("--endpoints={}", follower.endpoint());
-    let arguments = ["put", "/web", "up", "--ttl=600s", "--command-timeout=60s", &endpoints];
+    enable_auth(leader, &["ann"]);
+    // The key is `web+1`, and the permission is to read and write it.
+    let permission = json!({"permType": "READWRITE", "key": "d2ViKzE="});
+    as_root(leader, "auth/role/add", &json!({"name": "web"}));
+    as_root(leader, "auth/role/grant", &json!({"name": "web", "perm": permission}));
+    as_root(leader, "auth/user/grant", &json!({"user": "ann", "role": "web"}));
+    as_root(follower, "kv/put", &json!({"key": "YQ=="}));
+    let tracer = freeze_store(follower);
+    let put = "put web+1 up --ttl=600s --user=ann:pw --command-timeout=60s";
+    expect(leader, put, "OK");
+    let line = format!("{put} --endpoints={}", follower.endpoint());
     let dir = tempfile::tempdir().unwrap();
-    let _command = Process::callboard(dir.path(), &arguments);
+    let mut command = Process::callboard(dir.path(), &line.split(' ').collect::<Vec<_>>());
     wait_for_metric(leader, "etcd_debugging_lease_renewed_total 1");
+    drop(tracer);
+    assert!(command.wait_exit().success());
+    expect(leader, "get web+1 --user=ann:pw -w fields", "\"Version\" : 1\n");
 }
 
 #[test]

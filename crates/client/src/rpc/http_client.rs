@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use callboard_common::{
     dial::address_of,
@@ -13,6 +14,7 @@ use http::Response;
 
 use super::{
     ClientConfigError,
+    client::Credentials,
     tls::{is_secure_by_default, tls_config},
 };
 use crate::settings::GlobalArgs;
@@ -25,6 +27,11 @@ pub fn dialer(settings: &GlobalArgs) -> Result<Arc<Dialer>, ClientConfigError> {
 /// Creates an HTTP client. Fails if certificate files are invalid.
 pub fn from_settings(settings: &GlobalArgs) -> Result<HttpClient, ClientConfigError> {
     Ok(HttpClient::new(dialer(settings)?, settings.dial_timeout))
+}
+
+/// Returns the value of the `Authorization` header for a user's name and password.
+pub fn basic(Credentials { name, password }: &Credentials) -> String {
+    format!("Basic {}", BASE64_STANDARD.encode(format!("{name}:{password}")))
 }
 
 /// Sends a `GET` request to an endpoint as the user wrote it. The caller sets the timeout.

@@ -6,11 +6,13 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use callboard_client::{
     rpc::{
-        RpcError, api::etcdserverpb::Member, client::Client, http_client::dialer,
+        RpcError,
+        api::etcdserverpb::Member,
+        client::Client,
+        http_client::{basic, dialer},
         tls::is_secure_by_default,
     },
     settings::GlobalArgs,
@@ -65,10 +67,7 @@ impl MetricsClient {
     /// Creates a client from the command's options and the credentials of `client`.
     pub fn new(settings: &GlobalArgs, client: &Client) -> Result<MetricsClient, RpcError> {
         let dialer = dialer(settings)?;
-        let authorization = client.credentials().map(|user| {
-            let text = format!("{}:{}", user.name, user.password);
-            format!("Basic {}", BASE64_STANDARD.encode(text))
-        });
+        let authorization = client.credentials().map(basic);
         Ok(MetricsClient {
             http: HttpClient::new(Arc::clone(&dialer), settings.dial_timeout),
             dialer,

@@ -1,4 +1,4 @@
-//! Writes a key with a TTL, as `PUT /kv/KEY?ttl=` does, but using only etcd's v3 API.
+//! Writes a key with a TTL, as `PUT /kv/KEY?ttl=` does, but through etcd's v3 API.
 //!
 //! The key gets a dedicated lease. Repeating the write with the same value and TTL is a heartbeat:
 //! it renews the lease, and creates no revision or event.
@@ -24,10 +24,18 @@ use callboard_client::{
             },
             mvccpb::KeyValue,
         },
+        http_client,
         server_error::ServerErrorKind,
+        tls::is_secure_by_default,
     },
 };
-use callboard_common::lease_id::{is_key_lease, key_lease_alias, key_lease_id};
+use callboard_common::{
+    activity::encode_key,
+    dial::address_of,
+    lease_id::{is_key_lease, key_lease_id},
+};
+use http::{Request, header};
+use http_body_util::Full;
 
 use crate::keys::lease_session::renew_with_failover;
 
@@ -61,8 +69,8 @@ async fn try_put(
 ) -> Result<PutResponse, CommandError> {
     let read = RangeRequest { key: request.key.clone(), ..RangeRequest::default() };
     let current = tokio::select! {
-        current = context.call(read.clone()) => current,
-        never = Box::pin(renew_during_slow_read(context, read)) => match never {},
+        current = context.call(read) => current,
+        never = Box::pin(renew_during_slow_read(context, request, ttl)) => match never {},
     };
     let mut current = match current {
         // Without read permission, every heartbeat is a new write.
@@ -107,20 +115,40 @@ async fn try_put(
 
 /// Renews the key's lease without waiting for a busy member to catch up, which can take longer than
 /// the TTL. The heartbeat itself reports any error.
-async fn renew_during_slow_read(context: &Context, read: RangeRequest) -> ! {
+async fn renew_during_slow_read(context: &Context, request: &PutRequest, ttl: i64) -> ! {
     tokio::time::sleep(SLOW_READ).await;
-    let alias = key_lease_alias(&read.key);
-    if let Ok(local) = context.call(RangeRequest { serializable: true, ..read }).await {
-        let known = local.kvs.first().filter(|old| is_key_lease(&old.key, old.lease));
-        let is_renewed = match known {
-            Some(old) => renew(context, old.lease).await.is_ok_and(|ttl| ttl > 0),
-            None => false,
-        };
-        if !is_renewed {
-            _ = renew(context, alias).await; // the member may not have applied the registration
-        }
-    }
+    tokio::join!(renew_through_kv(context, request, ttl), renew_known_lease(context, request));
     pending().await
+}
+
+/// Lets a member of Callboard find and renew the lease, even if it has not applied the key's first
+/// write. Unlike an RPC, `/kv` takes the password itself, whereas a login would wait for the member.
+///
+/// The member takes the request for a heartbeat of a revision that it has yet to apply. No key has
+/// that revision, so nothing is written.
+async fn renew_through_kv(context: &Context, request: &PutRequest, ttl: i64) -> Option<()> {
+    let (client, global) = (context.client().await.ok()?, &context.global);
+    let target = format!("/kv?key={}&ttl={ttl}", encode_key(&request.key));
+    let mut heartbeat = Request::put(target)
+        .header(header::USER_AGENT, global.agent())
+        .header(header::IF_MATCH, format!("\"{}\"", i64::MAX));
+    if let Some(credentials) = client.credentials() {
+        heartbeat = heartbeat.header(header::AUTHORIZATION, http_client::basic(credentials));
+    }
+    let heartbeat = heartbeat.body(Full::new(request.value.clone())).ok()?;
+    let address = address_of(client.current_endpoint(), is_secure_by_default(global))?;
+    http_client::from_settings(global).ok()?.send(&address, heartbeat, None).await.ok().map(drop)
+}
+
+/// Renews the lease that the key has in the member's local data, which also works with etcd.
+async fn renew_known_lease(context: &Context, request: &PutRequest) {
+    let key = request.key.clone();
+    let read = RangeRequest { key, serializable: true, ..RangeRequest::default() };
+    if let Ok(local) = context.call(read).await
+        && let Some(old) = local.kvs.first().filter(|old| is_key_lease(&old.key, old.lease))
+    {
+        _ = renew(context, old.lease).await;
+    }
 }
 
 /// Grants a dedicated lease for `key` that expires when `lease` does, and returns its ID.
