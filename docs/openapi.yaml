@@ -449,7 +449,7 @@ paths:
                         sent_revision: { type: integer, format: int64, description: "The last change that was written to the connection, or the revision after which the watcher started." }
                         behind: { type: boolean }
                   total: { type: integer, description: The number of rows on all pages. }
-                  distinct: { type: integer, description: "Like `total`, but the watches of one `callboard` process count once." }
+                  distinct: { type: integer, description: "Like `total`, but watchers that may belong to one program count once." }
                   behind: { type: integer }
                   named:
                     type: object

@@ -318,7 +318,7 @@ pub struct WatchersReport {
     pub watchers: Vec<WatcherStatus>,
     /// The number of watchers on all pages.
     pub total: usize,
-    /// Like `total`, but the open watches of one `callboard` process count once. `--at-least` is
+    /// Like `total`, but watchers that may belong to one program count once. `--at-least` is
     /// compared with this.
     pub distinct: usize,
     /// How many of `total` are behind.

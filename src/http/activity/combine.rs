@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     service::watchers::{
+        distinct,
         lag::{Absence, MemberWatchers},
         named,
         shared_identity::Polls,
@@ -110,9 +111,7 @@ pub fn watchers(
             report.unavailable.push(Unavailable { member: member.name.clone(), error });
         }
     }
-    let processes = || responses.iter().flat_map(|(_, part)| &part.processes);
-    let repeated = processes().count() - processes().collect::<BTreeSet<_>>().len();
-    report.distinct = report.total.saturating_sub(repeated);
+    report.distinct = count_distinct(&responses, &replaced);
     let can_hide = |(sum, members): &&(Polls, Vec<&str>)| {
         needs_certainty && members.len() > 1 && sum.has_gap && sum.are_of_several_clients()
     };
@@ -133,6 +132,23 @@ pub fn watchers(
     let page = page.filter(|((_, member, id), _)| !replaced.contains(&(*member, *id)));
     report.watchers = page.map(|(_, watcher)| watcher).collect();
     report
+}
+
+/// Returns the number of programs that are known to differ. `replaced` has the member's and the
+/// watcher's ID of each entry whose client has continued elsewhere.
+fn count_distinct(
+    responses: &[(Member, MemberWatchers)],
+    replaced: &BTreeSet<(u64, u64)>,
+) -> usize {
+    let parts = || responses.iter().map(|(_, part)| part);
+    let lookalikes = parts().flat_map(|part| part.lookalikes.iter().flatten());
+    let mut count = distinct::count(lookalikes, parts().flat_map(|part| &part.processes));
+    // A member of 0.10.0 does not say which of its watchers look alike.
+    for (member, part) in responses.iter().filter(|(_, part)| part.lookalikes.is_none()) {
+        let continued = replaced.iter().filter(|(id, _)| *id == member.id.0).count();
+        count += part.total.saturating_sub(part.processes.len() + continued);
+    }
+    count
 }
 
 /// Takes the requests of named watchers out of the members' parts, and combines them.

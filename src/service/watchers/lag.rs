@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
+    distinct::{LookalikeCollector, Lookalikes},
     named::NamedRequest,
     shared_identity::Polls,
     table::{CONFIRM_API, Entry, Interest, RETENTION, Selection, WatcherTable},
@@ -87,6 +88,9 @@ pub struct MemberWatchers {
     pub polls: BTreeMap<u64, Polls>,
     /// The process of each open watch that names one.
     pub processes: Vec<u64>,
+    /// The watchers that name no process.
+    #[serde(default)] // 0.10.0 does not send it
+    pub lookalikes: Option<Vec<Lookalikes>>,
     /// The requests of named watchers.
     pub named: Vec<NamedRequest>,
 }
@@ -174,6 +178,7 @@ pub fn report(
         ..MemberWatchers::default()
     };
     let mut listed = Vec::new();
+    let mut lookalikes = LookalikeCollector::default();
     for (is_idle, sent, entry) in &entries {
         let Entry { watcher, ended, .. } = entry;
         let is_behind = watcher.start > state.revision
@@ -191,6 +196,7 @@ pub fn report(
         report.has_shared_polls |=
             query.after.is_none() && watcher.client.agent == SHARED_POLL_AGENT.as_bytes();
         report.processes.extend(watcher.process.filter(|_| ended.is_none()));
+        lookalikes.add(entry, now);
         report.behind += usize::from(is_behind);
         let (id, fingerprint) = (watcher.id, watcher.fingerprint);
         if is_long_poll {
@@ -220,6 +226,7 @@ pub fn report(
             listed.push((position, *sent, entry));
         }
     }
+    report.lookalikes = Some(lookalikes.finish(Duration::from_secs_f64(SKEW_SECONDS)));
     listed.sort_by_key(|(position, ..)| *position);
     let page = listed.into_iter().take(query.limit);
     let page = page.map(|((is_current, ..), sent, entry)| {

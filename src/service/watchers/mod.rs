@@ -13,6 +13,7 @@
 //! Everything else is derived when a report is requested.
 
 pub mod confirmation;
+pub(crate) mod distinct;
 pub(crate) mod lag;
 pub mod named;
 pub mod remembered;

@@ -360,3 +360,27 @@ fn pollers_that_can_hide_each_other_cannot_confirm_a_revision() {
     assert_eq!(distinct.unavailable, []);
     assert!(distinct.watchers.iter().any(|it| it.client.forwarded_for == "10.0.0.6"));
 }
+
+#[test]
+fn watchers_count_as_distinct_only_if_they_are_known_to_differ() {
+    let cluster = Cluster::start(2, &[]);
+    let addrs = [0, 1].map(|n| cluster.client(n).addr());
+    let count = |total| wait_for(addrs[0], "prefix=/app/", (total, 0)).distinct;
+    // One program has watches on one connection, and for other keys on another one.
+    let connections = [0, 1, 0].map(|n| Grpc::connect(addrs[n]));
+    let _first = watch(&connections[0], "app", [of_prefix("/app/"), of_prefix("/app/")]);
+    let _second = watch(&connections[1], "app", [of_prefix("/app/db/")]);
+    assert_eq!(count(3), 1);
+    let _lookalike = watch(&connections[2], "app", [of_prefix("/app/")]);
+    assert_eq!(count(4), 2);
+
+    // A poller that moves to another member and starts again from an earlier revision has two entries.
+    assert_eq!(put(addrs[0], "/kv/jobs/a", "1").status(), 201);
+    assert_eq!(put(addrs[0], "/kv/jobs/b", "1").status(), 201);
+    assert_eq!(get(addrs[0], "/kv/jobs/?prefix&wait&since=2").status(), 200);
+    // Polls in quick succession would pass for one client in either order.
+    assert_eq!(get(addrs[0], "/kv/other/?prefix&wait&since=3&timeout=1").status(), 204);
+    assert_eq!(get(addrs[1], "/kv/jobs/?prefix&wait&since=1&limit=1").status(), 200);
+    let report = report(addrs[0], "prefix=/jobs/");
+    assert_eq!((report.total, report.distinct), (2, 1), "{report:#?}");
+}

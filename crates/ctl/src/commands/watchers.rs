@@ -162,7 +162,7 @@ impl Report for WatcherList<'_> {
         let WatchersReport { total, distinct, named, .. } = self.0;
         if distinct < total {
             text.line(&format!(
-                "Some belong to the same process, so --at-least counts {distinct}."
+                "Some may belong to the same program, so --at-least counts {distinct}."
             ));
         }
         if named.total() > 0 {
