@@ -112,7 +112,7 @@ fn reverse_copies_nothing_if_it_cannot_tell_whether_keys_require_a_login() {
     let args = ["migrate-v2", "--from", &old.endpoint(), "--reverse", "--overwrite"];
     let mut command = command(&new, &args);
     command.env("ETCDCTL_ENDPOINTS", without_responses_to("/v2/auth/enable", &new));
-    assert_eq!(Process::spawn(&mut command).wait_exit().code(), Some(2));
+    assert_eq!(Process::spawn(&mut command).wait_exit().code(), Some(1));
     assert_eq!(v2(&old, "ls").stdout, "/v2\n");
 }
 
