@@ -188,13 +188,20 @@ def interrupt_and_prune(site):
     site.apply({"kept": "1"}, "--prune")
 
 
+def apply_in_parts(site):
+    """Writes several revisions, which are as large as a request may be."""
+    # 0.10.0 splits the change without this option.
+    is_current = site.server.path == Server(os.environ["CLIENTS_SERVER"]).path
+    flags = ["--in-parts"] if is_current else []
+    site.apply({f"files/{number:04}": "large" * 200 for number in range(5000)}, *flags)
+
+
 STEPS = [
     lambda site: site.apply({"ready": "1"}),
     lambda site: site.apply({f"blue/{number:04}": "small" * 40 for number in range(1200)}),
     lambda site: site.move("blue/", "green/"),
     lambda site: site.patch({f"{name}{number}": "patched" for name in "zma" for number in range(100)}),
-    # This takes several revisions, which are as large as a request may be.
-    lambda site: site.apply({f"files/{number:04}": "large" * 200 for number in range(5000)}),
+    apply_in_parts,
     interrupt_and_prune,
     lambda site: site.apply({"last": "1"}),
 ]
