@@ -160,7 +160,7 @@ tests:
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="0.1024"}', values: "0+98x70"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="0.2048"}', values: "0+100x70"}
       - {series: 'etcd_network_peer_round_trip_time_seconds_bucket{job="callboard",instance="n1",To="b",le="+Inf"}', values: "0+100x70"}
-      - {series: 'callboard_unplanned_leader_changes_total{job="callboard",instance="n1"}', values: "0x10 1x20 2x40"}
+      - {series: 'callboard_unplanned_leader_changes_total{job="callboard",instance="n1"}', values: "0x10 2x20 4x40"}
       - {series: 'callboard_unplanned_leader_changes_total{job="callboard",instance="n2"}', values: "0x20 1x20 2x30"}
       # Another cluster has had three elections, and many planned transfers.
       - {series: 'callboard_unplanned_leader_changes_total{job="callboard-b",instance="m1"}', values: "0x10 3x60"}

@@ -130,8 +130,8 @@ groups:
           description: "A replica is down, cut off or slow, so its clients get stale data or none. The voters are not affected."
           command: "callboard doctor"
       - alert: CallboardLeaderChanges
-        # Each change is counted by one member.
-        expr: sum by (job) (increase(callboard_unplanned_leader_changes_total[1h])) > 3.5
+        # The extrapolation of `increase` can make three changes slightly more.
+        expr: max by (job) (increase(callboard_unplanned_leader_changes_total[1h])) > 3.5
         labels: {severity: warning}
         annotations:
           summary: 'the leader of {{ $labels.job }} has changed {{ $value | printf "%.0f" }} times in an hour'

@@ -272,9 +272,14 @@ impl FileParser<'_> {
         let mut list_items = None;
         let text = match (value, setting.kind) {
             (Tree::Null, _) => return Ok(()),
-            (Tree::Number(_) | Tree::List(_) | Tree::Table(_), _) if setting.is_ignored() => {
-                "ignored".to_owned()
+            (Tree::List(items), _) if setting.is_ignored() => {
+                let words = items.into_iter().filter_map(|item| match item {
+                    Tree::Text(word) => Some(word),
+                    _ => None,
+                });
+                words.collect::<Vec<_>>().join(",")
             }
+            (Tree::Number(_) | Tree::Table(_), _) if setting.is_ignored() => String::new(),
             // As in Go, a duration that is a number is in nanoseconds.
             (Tree::Number(number), Kind::Duration) => {
                 let nanos = whole(&number);

@@ -172,11 +172,10 @@ pub struct RaftStatus {
     pub membership_change: AtomicU64,
     /// The number of leader changes seen.
     pub leader_changes: AtomicU64,
-    /// The leader changes that this member knows to have followed a failure. Each is counted by one
-    /// member, so their sum is that of the cluster.
+    /// The leader changes that have followed a failure.
     pub unplanned_leader_changes: AtomicU64,
-    /// The term that the last of those began.
-    pub last_unplanned_term: AtomicU64,
+    /// The last term in which this member has known a leader, or 0.
+    pub last_leader_term: AtomicU64,
     /// How often the leader appeared to have exited.
     pub leaders_suspected: AtomicU64,
     /// Leadership transfers that this member started because of its disk.

@@ -139,8 +139,7 @@ fn server(page: &mut Page, api: &ApiContext) {
     );
     page.counter(
         metric_names::UNPLANNED_LEADER_CHANGES_TOTAL,
-        "Elections that this member has won after the loss of a leader, and leadership transfers \
-         that its disk or its Store has caused.",
+        "Leader changes that this voter has seen after a failure, without planned transfers.",
         load(&raft.unplanned_leader_changes),
     );
     page.gauge(

@@ -8,6 +8,7 @@ use super::{
     decision::{Standing, check_quorum},
     hosts::HostError,
     probe,
+    reboot::{self, MARKER},
     update::Update,
     visit::{SHORT_WAIT, Visit},
 };
@@ -40,7 +41,16 @@ impl<'a> Update<'a, '_, '_> {
         let (mut unready, mut unreachable) = (Vec::new(), Vec::new());
         for entry in others.iter().filter(|entry| !(policy.is_dry_run && was_ready(entry))) {
             let request = Request::AwaitReady { seconds: SHORT_WAIT.as_secs() };
-            let ask = |it| hosts.send::<DataIds>(&dir.description.ssh_destination(&it), &request);
+            let ask = |member| {
+                let destination = dir.description.ssh_destination(&member);
+                if reboot::is_pending(hosts, &destination)? {
+                    return Err(HostError::Unreachable(CommandError::failure(format!(
+                        "{} is about to reboot; if that was canceled, remove {MARKER} there",
+                        entry.name
+                    ))));
+                }
+                hosts.send::<DataIds>(&destination, &request)
+            };
             match described(entry).map(ask) {
                 Some(Ok(found)) if found == (DataIds { member: entry.id, ..ids }) => {}
                 Some(Err(HostError::Unreachable(error))) => {

@@ -8,15 +8,26 @@ use std::{
 use callboard_client::error::CommandError;
 use callboard_common::platform::{self, BOOT_ID_FILE};
 
-use super::{
-    hosts::{HostError, Hosts},
-    update::Update,
-    visit::Host,
-};
-use crate::setup::{console::explained, protocol::Action};
+use super::hosts::{HostError, Hosts};
+use crate::setup::console::explained;
 
 /// The pause between attempts to log in.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Tells other commands that a host is about to reboot, which removes the file. Its member can
+/// remain ready for minutes, while a program delays the shutdown.
+pub(super) const MARKER: &str = "/run/callboard-reboot";
+
+/// Creates or removes a host's marker.
+pub(super) fn mark(hosts: &mut Hosts, host: &str, is_pending: bool) -> Result<(), HostError> {
+    let program = if is_pending { "touch" } else { "rm -f" };
+    hosts.run_as_root(host, &format!("{program} {MARKER}"), Duration::ZERO).map(drop)
+}
+
+/// Returns whether a host has the marker.
+pub(super) fn is_pending(hosts: &mut Hosts, host: &str) -> Result<bool, HostError> {
+    Ok(hosts.run(host, &format!("test -e {MARKER}"))?.is_success)
+}
 
 /// Fails unless this command can reboot a host and outlive that.
 pub(super) fn check_host(hosts: &mut Hosts, host: &str) -> Result<(), CommandError> {
@@ -39,27 +50,17 @@ fn boot_id(hosts: &mut Hosts, host: &str) -> Result<String, HostError> {
     }
 }
 
-impl Update<'_, '_, '_> {
-    /// Writes the files and reboots the host. Does not wait for the member.
-    pub(super) fn reboot(&mut self) -> Result<(), HostError> {
-        let Host { member, destination, files, plan, .. } = self.host;
-        if !self.announce(Some(("reboot", String::new()))) {
-            self.visit.ready.push(member.name.clone());
-            return Ok(());
-        }
-        self.write_files(files, false, plan)?;
-        let (hosts, wait) = (&mut *self.visit.hosts, self.visit.policy.wait);
-        let before = boot_id(hosts, destination)?;
-        // The reboot may end the connection before the command's status arrives.
-        if let Err(error @ HostError::Rejected(_)) =
-            hosts.run_as_root(destination, "systemctl reboot", Duration::ZERO)
-        {
-            return Err(error);
-        }
-        await_boot(hosts, destination, &before, wait)?;
-        self.record_revocations(Action::Start);
-        Ok(())
+/// Reboots a host, and waits until it is back. Unless the error is [`HostError::Rejected`], the
+/// reboot may have begun.
+pub(super) fn run(hosts: &mut Hosts, host: &str, wait: Duration) -> Result<(), HostError> {
+    let before = boot_id(hosts, host)?;
+    // The reboot may end the connection before the command's status arrives.
+    if let Err(error @ HostError::Rejected(_)) =
+        hosts.run_as_root(host, "systemctl reboot", Duration::ZERO)
+    {
+        return Err(error);
     }
+    await_boot(hosts, host, &before, wait)
 }
 
 /// Waits until a host accepts a login, and has another boot ID than `before`.

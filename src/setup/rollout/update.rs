@@ -5,11 +5,12 @@ use std::{path::Path, thread, time::Duration};
 use callboard_client::error::CommandError;
 
 use super::{
-    decision::Standing,
+    decision::{Restart, Standing},
     hosts::HostError,
     previous::files_for_going_back,
     probe,
     procedure::{Change, Event, Faults, Procedure, Situation, Step},
+    reboot,
     visit::{Host, SHORT_WAIT, Visit},
 };
 use crate::{
@@ -35,13 +36,29 @@ pub(super) struct Update<'a, 'v, 'c> {
     pub dir: &'a mut ClusterDir,
     pub cluster: Option<&'a RunningCluster>,
     pub console: &'a mut Console<'c>,
-    /// Whether the installation of a package has restarted the member.
+    /// Whether the installation of a package or a reboot may have restarted the member.
     pub has_restarted: bool,
 }
 
 impl Update<'_, '_, '_> {
     /// Runs the procedure.
     pub fn run(&mut self) -> Result<(), CommandError> {
+        if self.visit.restart != Some(Restart::Host) || self.visit.policy.is_dry_run {
+            return self.run_steps();
+        }
+        // The marker precedes the check of the quorum, so that one of two commands sees the other.
+        let destination = &self.host.destination;
+        let was_pending = reboot::is_pending(self.visit.hosts, destination)?;
+        reboot::mark(self.visit.hosts, destination, true)?;
+        let result = self.run_steps();
+        if !self.has_restarted && !was_pending {
+            let removed = reboot::mark(self.visit.hosts, destination, false);
+            return result.and(removed.map_err(CommandError::from));
+        }
+        result
+    }
+
+    fn run_steps(&mut self) -> Result<(), CommandError> {
         let Host { member, plan, standing, files, upload, objection, .. } = self.host;
         let (previous, halt) = (files_for_going_back(files, plan), self.visit.halt.clone());
         let situation = Situation {
@@ -237,6 +254,21 @@ impl Update<'_, '_, '_> {
         }
         self.install(files.clone(), self.visit.policy.overwrite, plan, action)?;
         self.record_revocations(action);
+        Ok(())
+    }
+
+    /// Writes the files and reboots the host. Does not wait for the member.
+    fn reboot(&mut self) -> Result<(), HostError> {
+        let Host { member, destination, files, plan, .. } = self.host;
+        if !self.announce(Some(("reboot", String::new()))) {
+            self.visit.ready.push(member.name.clone());
+            return Ok(());
+        }
+        self.write_files(files, false, plan)?;
+        let result = reboot::run(self.visit.hosts, destination, self.visit.policy.wait);
+        self.has_restarted = !matches!(result, Err(HostError::Rejected(_)));
+        result?;
+        self.record_revocations(Action::Start);
         Ok(())
     }
 

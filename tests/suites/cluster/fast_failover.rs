@@ -31,7 +31,7 @@ fn a_killed_leader_is_replaced_without_a_timeout_or_a_failed_write() {
         member.wait_for_log("the leader appears to have exited");
         wait_for_metric(member, "etcd_server_leader_changes_seen_total 2");
     }
-    assert_eq!(sum_of(&members[1..], "callboard_unplanned_leader_changes_total"), 1);
+    assert_eq!(sum_of(&members[1..], "callboard_unplanned_leader_changes_total"), 2);
     members[0].spawn();
     members[0].wait_ready();
     assert!(sum_of(&members[..1], "callboard_unplanned_start_time_seconds") > 0);

@@ -49,47 +49,24 @@ pub fn failed_proposals(state: &ClusterState) -> Vec<Problem> {
 /// The leader should rarely change, except by a planned transfer.
 pub fn leader_changes(state: &ClusterState) -> Vec<Problem> {
     // A replica counts a change whenever its link returns, even if the leader is the same.
-    let members = potential_leaders(state).filter_map(|member| {
-        Some((member, uptime(state, member)? / 3600.0)).filter(|(_, hours)| *hours >= 0.1)
+    let rates = potential_leaders(state).filter_map(|member| {
+        let (hours, value) = (uptime(state, member)? / 3600.0, |name| member.metrics.value(name));
+        // etcd counts all changes, of which the first is part of the startup.
+        let changes = value(metric_names::UNPLANNED_LEADER_CHANGES_TOTAL)
+            .or_else(|| Some(value(metric_names::ETCD_SERVER_LEADER_CHANGES_SEEN_TOTAL)? - 1.0))?;
+        (hours >= 0.1).then_some((hours, changes, changes / hours.max(1.0)))
     });
-    let (mut unplanned, mut seen) = (LeaderChanges::default(), Vec::new());
-    for (member, hours) in members {
-        let value = |name| member.metrics.value(name);
-        if let Some(changes) = value(metric_names::UNPLANNED_LEADER_CHANGES_TOTAL) {
-            unplanned.add(changes, hours);
-        } else if let Some(changes) = value(metric_names::ETCD_SERVER_LEADER_CHANGES_SEEN_TOTAL) {
-            // etcd counts all changes on each member. The first is part of the startup.
-            seen.push_mut(LeaderChanges::default()).add(changes - 1.0, hours);
-        }
-    }
-    let worst = seen.into_iter().chain([unplanned]).max_by(|a, b| a.hourly.total_cmp(&b.hourly));
-    let Some(worst) = worst.filter(|it| it.hourly > LEADER_CHANGES_MAX) else { return Vec::new() };
-    let hours = count(worst.hours.ceil() as usize, "hour");
-    let message = format!("the leader has changed {:.0} times in {hours}", worst.total);
+    let worst = rates.max_by(|(_, _, a), (_, _, b)| a.total_cmp(b));
+    let Some((hours, changes, _)) = worst.filter(|(_, _, rate)| *rate > LEADER_CHANGES_MAX) else {
+        return Vec::new();
+    };
+    let hours = count(hours.ceil() as usize, "hour");
+    let message = format!("the leader has changed {changes:.0} times in {hours}");
     let problem = Problem::new(Severity::Warning, "leader-changes", message).because(
         "Leaders have crashed, or their heartbeats were late because a disk, a CPU or the network \
          is too slow",
     );
     vec![problem.client("top")]
-}
-
-/// The leader changes that one or more members have counted.
-#[derive(Default)]
-struct LeaderChanges {
-    total: f64,
-    hourly: f64,
-    /// The longest time over which they were counted.
-    hours: f64,
-}
-
-impl LeaderChanges {
-    fn add(&mut self, changes: f64, hours: f64) {
-        if changes > 0.0 {
-            self.total += changes;
-            self.hourly += changes / hours.max(1.0);
-            self.hours = self.hours.max(hours);
-        }
-    }
 }
 
 /// Each connection needs a file descriptor.

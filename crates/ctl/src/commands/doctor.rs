@@ -11,6 +11,7 @@ use callboard_client::{
         callboardpb::GetClusterVersionRequest,
         etcdserverpb::{AuthRoleGetRequest, AuthRoleListRequest},
     },
+    settings::GlobalArgs,
 };
 use callboard_common::{
     activity::{ClientOrder, ClientsReport, UsageReport},
@@ -103,6 +104,8 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
             } else {
                 context.command_line(command)
             };
+        } else {
+            step.command = with_cluster(&step.command, &context.global);
         }
     }
     let mut not_known = state.missing();
@@ -116,6 +119,26 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         return Err(CommandError::failure(""));
     }
     Ok(())
+}
+
+/// Makes the `setup` commands in a line act on this cluster, even if the current context is another.
+fn with_cluster(line: &str, global: &GlobalArgs) -> String {
+    const SETUP: &str = "callboard setup ";
+    let flag = match &global.context {
+        _ if ["endpoints", "discovery-srv"].iter().any(|it| global.given.contains(it)) => {
+            "--dir DIR".to_owned()
+        }
+        Some(name) if global.given.is_flag("context") => {
+            format!("--context {}", shell_quoted(name))
+        }
+        _ => return line.to_owned(),
+    };
+    let mut parts = line.split(SETUP);
+    let start = parts.next().unwrap_or_default().to_owned();
+    parts.fold(start, |line, part| {
+        let (subcommand, rest) = part.split_at(part.find(' ').unwrap_or(part.len()));
+        format!("{line}{SETUP}{subcommand} {flag}{rest}")
+    })
 }
 
 /// Returns the role of each permission with an empty key, and the command that revokes it. Only
@@ -314,7 +337,30 @@ fn described(severity: Severity) -> (&'static str, TextColor) {
 
 #[cfg(test)]
 mod tests {
+    use callboard_client::settings::Program;
+
     use super::*;
+
+    #[test]
+    fn setup_commands_name_the_cluster_unless_it_is_the_current_one() {
+        for (flag, expected) in [
+            ("--debug", ""),
+            ("--context=prod", " --context prod"),
+            ("--endpoints=a:1", " --dir DIR"),
+        ] {
+            let args = vec!["doctor".into(), flag.into()];
+            let (line, given) =
+                crate::parse::<crate::CommandLine>(Program::Callboard, args, &<_>::default())
+                    .unwrap();
+            assert_eq!(
+                with_cluster(
+                    "callboard setup member n=h && callboard setup apply",
+                    &GlobalArgs { given, ..line.global }
+                ),
+                format!("callboard setup member{expected} n=h && callboard setup apply{expected}")
+            );
+        }
+    }
 
     #[test]
     fn explanations_are_wrapped_at_words() {

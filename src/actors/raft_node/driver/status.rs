@@ -27,12 +27,11 @@ impl RaftDriver {
             tracing::warn!(term = %self.engine.term(), "lost leader");
             return Some(FreshnessInput::LeaderLost);
         };
-        // The first leader is part of the startup.
-        let has_had_leader = status.leader_changes.fetch_add(1, Ordering::Relaxed) > 0;
-        if has_had_leader && self.engine.is_term_unplanned() {
-            let term = now.term.0;
-            let is_new = status.last_unplanned_term.swap(term, Ordering::Relaxed) != term;
-            status.unplanned_leader_changes.fetch_add(is_new.into(), Ordering::Relaxed);
+        status.leader_changes.fetch_add(1, Ordering::Relaxed);
+        // The first leader is part of the startup, and a leader that is found again is no change.
+        let earlier_term = status.last_leader_term.swap(now.term.0, Ordering::Relaxed);
+        if ![0, now.term.0].contains(&earlier_term) && self.engine.is_term_unplanned() {
+            status.unplanned_leader_changes.fetch_add(1, Ordering::Relaxed);
         }
         status.leader_since.store(output.wall_clock().0, Ordering::Relaxed);
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");

@@ -7,7 +7,7 @@
 
 use callboard_common::cluster::Unavailable;
 use raft::{
-    StateRole,
+    CAMPAIGN_TRANSFER, StateRole,
     eraftpb::{Message, MessageType},
 };
 
@@ -39,6 +39,8 @@ pub(super) struct ElectionLimits {
     awaits_votes_until: u64,
     /// The term and the first tick of the last campaign that a leader has requested.
     transfer_campaign: Option<(Term, u64)>,
+    /// The last term that a leadership transfer has begun, as far as this member knows.
+    transfer_term: Option<Term>,
     /// The last term in which this member has tried to transfer leadership because of a fault.
     fault_transfer: Option<Term>,
 }
@@ -165,9 +167,13 @@ impl RaftEngine {
         let may_disrupt = is_vote && !self.node.has_pre_vote() && !self.is_leader();
         let (candidate, elapsed) = (message.from, self.node.election_elapsed());
         let (kind, term) = (message.get_msg_type(), self.term());
+        if is_vote && message.context == CAMPAIGN_TRANSFER {
+            self.elections.limits.transfer_term = Some(Term(message.term));
+        }
         self.step_node(message);
         if kind == MessageType::MsgTimeoutNow && self.term() > term {
             self.elections.limits.transfer_campaign = Some((self.term(), self.now));
+            self.elections.limits.transfer_term = Some(self.term());
         }
         if may_disrupt && self.node.vote() != candidate {
             self.node.set_election_elapsed(elapsed);
@@ -232,12 +238,12 @@ impl RaftEngine {
         self.transfer(Some(to));
     }
 
-    /// Returns whether this member knows that the current term began with a failure: it has won
-    /// an election that no leader requested, or its own fault has ended the previous term.
+    /// Returns whether the current term began with a failure: with an election that no leader
+    /// requested, or with this member's own fault. Only voters get the vote requests that show that.
     pub fn is_term_unplanned(&self) -> bool {
-        let ElectionLimits { transfer_campaign, fault_transfer, .. } = self.elections.limits;
-        let is_successor = transfer_campaign.is_some_and(|(term, _)| term == self.term());
-        (self.is_leader() && !is_successor)
+        let ElectionLimits { transfer_term, fault_transfer, .. } = self.elections.limits;
+        let is_voter = self.membership.voters().any(|id| id == self.config.id);
+        (is_voter && transfer_term != Some(self.term()))
             || fault_transfer.is_some_and(|term| term.0 + 1 == self.term().0)
     }
 

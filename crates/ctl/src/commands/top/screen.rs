@@ -35,6 +35,9 @@ Clients, Prefixes and Watchers behind are those of `clients`, `usage` and `watch
 Tab  select and expand the next table      1-9  sort by a column; repeat to reverse
 q    quit                                  ?    close this help";
 
+/// The members' columns that a narrow screen omits, in this order, until the others fit.
+const DISPENSABLE: [&str; 4] = ["pending", "changes_per_second", "cpu", "memory_bytes"];
+
 /// The spacing between columns.
 const SPACING: u16 = 2;
 
@@ -233,11 +236,11 @@ impl Screen {
         if !fits(&widths, SPACING) {
             (headings, widths) = sized(false);
         }
-        // The members' table is too wide for 80 columns, and the latencies say more than this one.
-        if let Some(pending) = table.columns.iter().position(|column| column.field == "pending")
-            && !fits(&widths, 1)
-        {
-            widths[pending] = 0;
+        for field in DISPENSABLE.iter().filter(|_| table.name == "members") {
+            let column = table.columns.iter().position(|column| column.field == *field);
+            if let Some(column) = column.filter(|_| !fits(&widths, 1)) {
+                widths[column] = 0;
+            }
         }
         let spacing = if fits(&widths, SPACING) { SPACING } else { 1 };
         let alignment = |column: usize| match table.columns[column].unit {
@@ -352,10 +355,14 @@ mod tests {
             _ => Value::Number(0.123),
         };
         members.rows = vec![members.columns.iter().map(value).collect()];
-        members.rows[0][0] = "n1".into();
-        let lines = shown(&Screen::new(vec![members], false), 80, 9);
-        assert!(lines[1].starts_with("Member↑ Role     Requests/s Changes/s"), "{lines:?}");
-        assert!(lines[2].ends_with("12 % 123 ms 123 ms"), "{lines:?}");
+        for (name, has_changes) in [("n1", true), ("etcd-production-0", false)] {
+            members.rows[0][0] = name.into();
+            let lines = shown(&Screen::new(vec![members.clone()], false), 80, 9);
+            assert!(lines[1].contains(" Requests/s "), "{lines:?}");
+            assert_eq!(lines[1].contains("Changes/s"), has_changes, "{lines:?}");
+            assert!(lines[2].starts_with(name), "{lines:?}");
+            assert!(lines[2].ends_with("123 ms 123 ms"), "{lines:?}");
+        }
     }
 
     #[test]
