@@ -14,6 +14,7 @@ use crate::storage::{
     cutoff::ReplayLimit,
     disk::{Disk, RealDisk},
     etcd_db::ImportedDatabase,
+    etcd_dir,
     member_init::{self, IdSeed, MemberInitError, NewCluster, RestoredMember},
     mvcc::State,
     revision_floor, salvage,
@@ -48,6 +49,9 @@ pub(super) struct RestoreArgs {
     /// Accept a file without a checksum, such as a copy of etcd's member/snap/db
     #[arg(long, conflicts_with = "limit")]
     skip_hash_check: bool,
+    /// Restore etcd's data directory even if the keys or users of one of its stores must be omitted
+    #[arg(long, conflicts_with = "limit")]
+    allow_incomplete: bool,
     #[command(flatten)]
     member: MemberArgs,
 }
@@ -100,7 +104,12 @@ fn restore(args: &RestoreArgs) -> Result<String, Box<dyn Error>> {
         let load = || salvage::load(&disk, file, args.source_wal_dir.as_deref(), limit);
         (memory_check::while_loading(None, load)?, "a data directory")
     } else {
-        let load = || member_init::load(&*disk, file, clock::wall_clock());
+        let load = || {
+            if args.allow_incomplete && etcd_dir::is_directory(&*disk, file) {
+                return Ok(etcd_dir::load_incomplete(&*disk, file, clock::wall_clock())?);
+            }
+            member_init::load(&*disk, file, clock::wall_clock())
+        };
         let loaded = memory_check::while_loading(Some(file), load)?;
         if !args.skip_hash_check && !member_init::has_checksum(&*disk, file)? {
             return Err(MissingChecksum.into());

@@ -72,6 +72,12 @@ pub enum EtcdDirError {
         /// The underlying error.
         reason: serde_json::Error,
     },
+    /// The two stores can only be combined without some keys or users.
+    #[error("{what}; `callboard restore --allow-incomplete` restores the rest")]
+    Incomplete {
+        /// What would be omitted, and why.
+        what: String,
+    },
     /// The v2 store has no keys, and the v3 store cannot be read.
     #[error("the v2 store is empty, and the v3 store cannot be read: {}: {error}", .path.display())]
     V3Store {

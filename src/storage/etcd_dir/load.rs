@@ -24,26 +24,48 @@ pub fn is_directory(disk: &dyn Disk, path: &Path) -> bool {
 }
 
 /// Loads a member's keys, users and roles. `time` is the current time, which is assigned to changes
-/// whose time is unknown.
+/// whose time is unknown. Fails if the two stores cannot be combined.
 pub fn load(
     disk: &dyn Disk,
     dir: &Path,
     time: UnixNanos,
 ) -> Result<ImportedDatabase, EtcdDirError> {
+    let (loaded, omissions) = load_stores(disk, dir, time)?;
+    omissions.into_iter().next().map_or(Ok(loaded), |what| Err(EtcdDirError::Incomplete { what }))
+}
+
+/// Loads as much as can be combined, and describes the rest in the notices.
+pub fn load_incomplete(
+    disk: &dyn Disk,
+    dir: &Path,
+    time: UnixNanos,
+) -> Result<ImportedDatabase, EtcdDirError> {
+    let (mut loaded, omissions) = load_stores(disk, dir, time)?;
+    loaded.notices.splice(..0, omissions);
+    Ok(loaded)
+}
+
+/// Returns the combined stores, and descriptions of the keys and users that they omit.
+fn load_stores(
+    disk: &dyn Disk,
+    dir: &Path,
+    time: UnixNanos,
+) -> Result<(ImportedDatabase, Vec<String>), EtcdDirError> {
     if disk.exists(&dir.join("format"))? {
         return Err(EtcdDirError::CallboardDirectory);
     }
     let member = dir.join("member");
     let member = if disk.exists(&member)? { &member } else { dir };
     let (snapshot, log) = find_snapshot(disk, member)?;
-    let mut notices = Vec::new();
+    let (mut notices, mut omissions) = (Vec::new(), Vec::new());
     let (v2, v3_entries) = replay(snapshot, &log, time, &mut notices)?;
     notices.extend(auth::describe_directory_patterns(&v2));
     let database = member.join("snap/db");
-    let state = merge::add_v3_store(disk, &database, v2, &v3_entries, time, &mut notices)?;
+    let state =
+        merge::add_v3_store(disk, &database, v2, &v3_entries, time, &mut notices, &mut omissions)?;
     notices.extend(merge::describe_guest(&state));
     let meta = meta_of(&state, ClusterId(0), MemberId(0));
-    Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices })
+    Ok((ImportedDatabase { state, meta, is_from_etcd: true, notices }, omissions))
 }
 
 /// Returns the latest valid snapshot, or an empty one, and the log after it.

@@ -24,8 +24,8 @@ use crate::{
 const V2_KEY_SUB: u32 = 1 << 30;
 
 /// Merges the v3 store in `database` into the state of the v2 store. `v3_entries` are the indexes
-/// of the log entries that modify the v3 store. Anything that cannot be merged is reported in
-/// `notices`.
+/// of the log entries that modify the v3 store. Keys and users that cannot be merged are described
+/// in `omissions`.
 pub(super) fn add_v3_store(
     disk: &dyn Disk,
     database: &Path,
@@ -33,6 +33,7 @@ pub(super) fn add_v3_store(
     v3_entries: &[Index],
     time: UnixNanos,
     notices: &mut Vec<String>,
+    omissions: &mut Vec<String>,
 ) -> Result<State, EtcdDirError> {
     let is_v2_empty = v2.keys.is_empty() && v2.auth.users().is_empty();
     let loaded = if disk.exists(database)? {
@@ -55,7 +56,7 @@ pub(super) fn add_v3_store(
             return Err(EtcdDirError::V3Store { path: database.to_owned(), error });
         }
         Some(Err(error)) => {
-            notices.push(format!("the v3 store is not restored: {path}: {error}"));
+            omissions.push(format!("the v3 store is not restored: {path}: {error}"));
             return Ok(v2);
         }
     };
@@ -68,7 +69,7 @@ pub(super) fn add_v3_store(
         if is_v2_empty {
             return Err(EtcdDirError::V3Behind { missing });
         }
-        notices.push(format!(
+        omissions.push(format!(
             "the v3 store is not restored: {path} lacks {missing} changes that exist only in the \
              log; shut down etcd gracefully before copying its directory"
         ));
@@ -79,7 +80,7 @@ pub(super) fn add_v3_store(
     if v2.keys.is_empty() && (!has_v2_users || v3.auth.enabled()) {
         notices.extend(v3_notices);
         if has_v2_users {
-            notices.push("the users and roles of the v2 API are not restored".to_owned());
+            omissions.push("the users and roles of the v2 API are not restored".to_owned());
         }
         if v2.dirs.is_empty() {
             notices.push("the v2 store is empty; only the v3 store is restored".to_owned());
@@ -94,7 +95,7 @@ pub(super) fn add_v3_store(
         None => None,
     };
     if let Some(obstacle) = obstacle {
-        notices.push(format!(
+        omissions.push(format!(
             "the v3 store is not restored: {obstacle}; restore {path} separately into another \
              directory"
         ));
@@ -105,7 +106,7 @@ pub(super) fn add_v3_store(
     if !has_v2_users {
         notices.extend(v3_notices);
     } else if !v3.auth.users().is_empty() {
-        notices.push(
+        omissions.push(
             "users and roles are taken from the v2 API; those of the v3 API are not restored"
                 .to_owned(),
         );

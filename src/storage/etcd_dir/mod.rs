@@ -66,7 +66,7 @@ mod tests;
 mod v3_replay;
 
 pub use error::EtcdDirError;
-pub use load::{is_directory, load};
+pub use load::{is_directory, load, load_incomplete};
 pub use member::{EtcdLog, EtcdMember, EtcdPaths, ReadOptions, read_member};
 pub use survey::{known_members, survey};
 

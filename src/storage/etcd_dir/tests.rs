@@ -58,12 +58,16 @@ fn unzip(bytes: &[u8]) -> Vec<u8> {
 
 /// Loads a member with these files.
 fn load_files(files: &[(&str, &[u8])]) -> Result<ImportedDatabase, EtcdDirError> {
+    // The simulated disk has no directories.
+    load(&disk_with(files), Path::new("/etcd/member"), NOW)
+}
+
+fn disk_with(files: &[(&str, &[u8])]) -> SimDisk {
     let disk = SimDisk::new();
     for (name, bytes) in files {
         disk.put(&Path::new("/etcd/member").join(name), bytes);
     }
-    // The simulated disk has no directories.
-    load(&disk, Path::new("/etcd/member"), NOW)
+    disk
 }
 
 /// Describes a state in the format of `expected.txt`.
@@ -204,7 +208,8 @@ fn both_stores_of_a_member_are_restored() {
 fn v2_users_get_no_access_to_protected_v3_keys() {
     let database = unzip(include_bytes!("../../../tests/golden/formats/etcd-3.5/snapshot.db.gz"));
     let files = [(LOG, &unzip(GOLDEN[2].log)[..]), ("snap/db", &database[..])];
-    let loaded = load_files(&files).unwrap();
+    assert!(load_files(&files).unwrap_err().to_string().contains("--allow-incomplete"));
+    let loaded = load_incomplete(&disk_with(&files), Path::new("/etcd/member"), NOW).unwrap();
     assert!(loaded.state.key(b"/last").is_some() && loaded.state.key(b"leased").is_none());
     assert!(loaded.notices[0].starts_with("the v3 store is not restored: it requires auth"));
 }
