@@ -23,7 +23,7 @@ pub const ROOT: &str = "root";
 
 /// The role whose permissions Callboard gives to anonymous v2 clients. In etcd's v3 API, it is an
 /// ordinary role.
-const GUEST: &str = "guest";
+pub const GUEST: &str = "guest";
 
 /// The role in which earlier releases record the users that they have copied. It is never copied itself.
 pub const ORIGINS_ROLE: &str = "callboard/migration";

@@ -23,7 +23,7 @@ pub struct MigrateArgs {
     /// Unblock the old cluster after the cutover at this revision, if --reverse has run before it
     #[arg(long, value_name = "REVISION", requires = "reverse", conflicts_with = "switch")]
     pub(super) unblock: Option<i64>,
-    /// Never change the source's keys, and stop if a client writes to the destination
+    /// Never change the source's keys, and stop if a client writes to the destination (always on)
     #[arg(long)]
     pub(super) one_way: bool,
     /// Catch up, block writes to the source, copy the final changes and exit
@@ -39,6 +39,15 @@ pub struct MigrateArgs {
     /// Switch even though the destination has users, roles or leased keys that the source lacks
     #[arg(long, requires = "switch")]
     pub(super) keep_extra: bool,
+    /// Switch even though leases can expire while their clients move
+    #[arg(long, requires = "switch")]
+    pub(super) allow_lease_expiry: bool,
+    /// Verify or switch without comparing the passwords of v2 users, which etcd does not expose
+    #[arg(long, requires = "ending")]
+    pub(super) ignore_v2_passwords: bool,
+    /// Copy keys that require a login even though the destination requires none
+    #[arg(long)]
+    pub(super) allow_anonymous_access: bool,
     /// Compare the clusters and exit
     #[arg(long, group = "ending", conflicts_with = "reverse")]
     pub(super) verify: bool,
@@ -57,7 +66,7 @@ pub struct MigrateArgs {
     /// Generate passwords instead of copying them, and write them to this file
     #[arg(long, value_name = "FILE")]
     pub(super) new_passwords: Option<PathBuf>,
-    /// Enable authentication on the new cluster after the switch; requires root's password
+    /// Enable authentication on the new cluster during the switch; requires root's password
     #[arg(long, requires = "switch", conflicts_with = "reverse")]
     pub(super) enable_auth: bool,
     /// Maximum number of operations per transaction that the servers accept
@@ -140,6 +149,9 @@ impl MigrateArgs {
         }
         if self.one_way {
             command += " --one-way";
+        }
+        if self.allow_anonymous_access {
+            command += " --allow-anonymous-access";
         }
         context.command_line(&(command + options))
     }

@@ -119,6 +119,7 @@ async fn execute<'a>(
         has_v3: true,
         v2_store: V2Store::new(old, new, None),
         leaves_v2_keys: args.leave_v2_keys,
+        ignores_v2_passwords: args.ignore_v2_passwords,
         enables_auth: args.enable_auth,
     };
     if args.verify {
@@ -128,8 +129,18 @@ async fn execute<'a>(
         return end_migration(context, &verification, args.force).await;
     }
     let (source, target) = if args.reverse { (new, old) } else { (old, new) };
-    if is_auth_enabled(source).await? {
-        warn_of_open_access(context, args, source, target).await?;
+    // The alarm handler of these releases drops the layer that checks permissions (etcd#22386).
+    if args.switch
+        && !source.is_callboard
+        && ((3, 3)..(3, 6)).contains(&source.version)
+        && is_auth_enabled(source).await?
+    {
+        context.note(format_args!(
+            "warning: while {} is blocked, it skips the permission checks for managing users, so \
+             any user can become root\n  \
+             to restore them, restart its members one at a time, start --reverse, or shut it down",
+            source.name()
+        ));
     }
     // The process must outlast a cutover that enables authentication.
     if let (false, None, Some(login)) =
@@ -141,24 +152,26 @@ async fn execute<'a>(
         context,
         source,
         target,
-        is_reverse: args.reverse,
+        allows_anonymous_access: args.allow_anonymous_access,
         options: UserOptions {
             given: args.passwords.as_deref().map(passwords::read).transpose()?.unwrap_or_default(),
             generated_file: args.new_passwords.clone(),
             is_switch: args.switch,
+            is_reverse: args.reverse,
             enables_auth: args.enable_auth,
         },
         verification,
         plan: RefCell::new((UserPlan::default(), Instant::now())),
         is_applied: Cell::new(false),
+        needs_early_auth: Cell::new(false),
     };
     let options = Options {
         is_reverse: args.reverse,
-        is_one_way: args.one_way,
         switch_timeout: args.switch.then_some(args.switch_timeout),
         may_overwrite: args.overwrite,
         unblocked_cutover: args.unblock,
         keeps_extra: args.keep_extra,
+        allows_lease_expiry: args.allow_lease_expiry,
         operations_max: args.max_txn_ops.max(2),
     };
     let (from, to, host) = (Remote::new(source), Remote::new(target), SystemHost::new(context));
@@ -178,35 +191,9 @@ async fn execute<'a>(
     }
     if args.switch && !args.reverse && users.verification.v2_store.is_used().await? {
         context.note(
-            "warning: etcd still accepts writes to its v2 store, so keep its v2 clients stopped; \
-             repeating this command or --finish reports any such writes",
+            "warning: etcd still accepts writes to its v2 store, so start v2 clients only with \
+             the new endpoints; repeating this command or --finish reports any such writes",
         );
-    }
-    Ok(())
-}
-
-/// Says where a source's access control will not apply.
-async fn warn_of_open_access(
-    context: &Context,
-    args: &MigrateArgs,
-    source: &V3Cluster<'_>,
-    target: &V3Cluster<'_>,
-) -> Result<(), CommandError> {
-    if !args.switch && !is_auth_enabled(target).await? {
-        context.note(format_args!(
-            "warning: authentication is disabled in {}, so anyone who can reach it can read the \
-             copies; run `callboard auth enable` there once the users have been copied",
-            target.name()
-        ));
-    }
-    // The alarm handler of these releases drops the layer that checks permissions (etcd#22386).
-    if args.switch && !source.is_callboard && ((3, 3)..(3, 6)).contains(&source.version) {
-        context.note(format_args!(
-            "warning: while {} is blocked, it skips the permission checks for managing users, so \
-             any user can become root\n  \
-             to restore them, restart its members one at a time, start --reverse, or shut it down",
-            source.name()
-        ));
     }
     Ok(())
 }
@@ -228,9 +215,9 @@ async fn end_migration(
     }
     if !is_forced && state.phase != Phase::Finished {
         let mut comparison = Box::pin(verification.uncopied_writes(is_new_active)).await?;
-        comparison.hint.get_or_insert(
-            "replicating in the current direction copies such changes; --force discards them",
-        );
+        comparison
+            .hint
+            .get_or_insert("repeat these changes in the active cluster; --force discards them");
         comparison
             .check("cannot finish: the retired cluster may have changes that the other lacks")?;
         for line in comparison.details() {

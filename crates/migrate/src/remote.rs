@@ -27,9 +27,7 @@ use tonic::Code;
 
 use crate::{
     cluster::{ALARM_MEMBERS, CALL_TIMEOUT, V3Cluster, access_of},
-    engine::contract::{
-        self, ANY_REVISION, Access, Entry, Error, Identity, Lease, Operation, Page, Revision,
-    },
+    engine::contract::{self, Access, Entry, Error, Identity, Lease, Operation, Page, Revision},
     watch::Watch,
 };
 
@@ -115,9 +113,7 @@ impl contract::Cluster for Remote<'_> {
             request.compare.push(Compare { result, target, key, range_end, target_union });
         };
         if let Some(Entry { key, value, mod_revision, .. }) = guard {
-            if mod_revision != ANY_REVISION {
-                require(&key, CompareTarget::Mod, TargetUnion::ModRevision(mod_revision));
-            }
+            require(&key, CompareTarget::Mod, TargetUnion::ModRevision(mod_revision));
             if mod_revision != 0 {
                 require(&key, CompareTarget::Value, TargetUnion::Value(value));
             }

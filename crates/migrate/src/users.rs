@@ -40,6 +40,8 @@ pub struct UserOptions {
     pub generated_file: Option<PathBuf>,
     /// Whether clients are about to switch to the target.
     pub is_switch: bool,
+    /// Whether the source is the new cluster.
+    pub is_reverse: bool,
     /// Whether authentication will be enabled at the target.
     pub enables_auth: bool,
 }
@@ -135,6 +137,10 @@ impl UserPlan {
                 Some(password) => PasswordAction::Set(password.clone()),
                 None => PasswordAction::choose(source_hash, target_user, can_import),
             };
+            // Clients use the source, so its passwords are the current ones.
+            if action == PasswordAction::KeepLocal && options.is_reverse {
+                action = PasswordAction::choose(source_hash, TargetUser::Absent, can_import);
+            }
             // The hash is etcd's own, so the password has not changed in Callboard. Each member of
             // etcd 3.4 has salted it differently.
             if action == PasswordAction::Unavailable
@@ -145,7 +151,7 @@ impl UserPlan {
                 action = PasswordAction::Keep;
             }
             if action.needs_recreation(target_user) && name == ROOT && at_target.is_auth_enabled {
-                context.note("warning: root is left unchanged: it cannot be recreated while authentication is enabled");
+                report_unchanged_root(context, target, options.is_switch)?;
                 action = PasswordAction::Keep;
             } else if action.needs_recreation(target_user) {
                 plan.recreated.insert(name.clone());
@@ -162,8 +168,7 @@ impl UserPlan {
             let roles = wanted.get(ROOT).or(present.get(ROOT));
             plan.root_login = Some(plan.check_root(roles, &at_target, &candidates)?);
         }
-        let is_auth_used = at_target.is_auth_enabled || options.enables_auth;
-        plan.report(context, source, target, options.is_switch && is_auth_used)?;
+        plan.report(context, source, target, options.is_switch)?;
         Ok(plan)
     }
 
@@ -390,6 +395,28 @@ impl PasswordAction {
             TargetUser::WithHash(_) => *self == PasswordAction::Omit,
         }
     }
+}
+
+/// Reports that root has a password in only one cluster. If `is_required`, that is an error.
+fn report_unchanged_root(
+    context: &Context,
+    target: &V3Cluster<'_>,
+    is_required: bool,
+) -> Result<(), CommandError> {
+    let message = format!(
+        "root has a password in only one cluster, and cannot be recreated in {} while \
+         authentication is enabled",
+        target.name()
+    );
+    if is_required {
+        return Err(CommandError::failure(message)
+            .with_hint("if root has a password there, set it with --passwords FILE")
+            .with_hint(
+                "otherwise, disable authentication there, and create root again with a password",
+            ));
+    }
+    context.note(format_args!("warning: {message}"));
+    Ok(())
 }
 
 /// Returns the source's password hashes. They may be missing if the options set every password.

@@ -43,10 +43,10 @@ pub const INDEX_CLEARED: i64 = 401;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for the read that checks whether a member is responsive.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change from the history may take before its absence is confirmed.
+pub const HISTORY_WAIT: Duration = Duration::from_millis(100);
 /// How long a responsive member may take to report a change that is already in its history.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
-/// The same for the history of one key. The merge of a client's new key waits this long.
-const LOOKUP_TIME: Duration = Duration::from_millis(200);
 /// The number of changes that etcd keeps for watches.
 pub const HISTORY_LEN: u64 = 1000;
 /// A key that never exists, and is therefore cheap to read.
@@ -87,6 +87,9 @@ pub enum V2Error {
         "{0} requires a login, but anyone could read it in etcd's v2 store, so it is not copied"
     )]
     Protected(String),
+    /// Part of the source's data cannot be copied, for this reason.
+    #[error("{0}")]
+    Incomplete(String),
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -115,6 +118,8 @@ impl From<V2Error> for CommandError {
     .with_hint("or, if the key is public, let the role guest read it in the new cluster")
     .with_hint("with a client certificate, log in as root, who can read these permissions"),
             V2Error::NoResponse(message) => CommandError::unreachable(message),
+            V2Error::Incomplete(reason) => CommandError::failure(reason)
+                .with_hint("--allow-incomplete continues with a warning"),
         }
     }
 }
@@ -181,17 +186,26 @@ impl V2Cluster {
         index: u64,
         wait: Duration,
     ) -> Result<Option<Response>, V2Error> {
+        self.next_change_of("/", index, wait).await
+    }
+
+    async fn next_change_of(
+        &self,
+        path: &str,
+        index: u64,
+        wait: Duration,
+    ) -> Result<Option<Response>, V2Error> {
         let confirm_silence = async {
             sleep(wait).await;
             self.check_health().await?;
-            match timeout(CONFIRMATION_TIME, self.watch("/", index)).await {
+            match timeout(CONFIRMATION_TIME, self.watch(path, index)).await {
                 Ok(change) => change.map(Some),
                 Err(_) => self.check_health().await.map(|()| None),
             }
         };
         tokio::select! {
             biased;
-            change = self.watch("/", index) => change.map(Some),
+            change = self.watch(path, index) => change.map(Some),
             change = confirm_silence => change,
         }
     }
@@ -200,19 +214,19 @@ impl V2Cluster {
     pub async fn has_written(&self, path: &str, value: &[u8]) -> Result<bool, V2Error> {
         let last = self.index.get();
         let mut index = last.saturating_sub(HISTORY_LEN) + 1;
+        let is_match = |node: &Node| node.key == path && node.value.as_bytes() == value;
         while index <= last {
-            // The history responds immediately, but only if it has a change.
-            match timeout(LOOKUP_TIME, self.watch(path, index)).await {
-                Ok(Ok(Response { node, .. }))
-                    if node.key == path && node.value.as_bytes() == value =>
-                {
+            match self.next_change_of(path, index, HISTORY_WAIT).await {
+                // The put itself may be older than the history.
+                Ok(Some(change)) if change.prev_node.as_ref().is_some_and(is_match) => {
                     return Ok(true);
                 }
-                Ok(Ok(change)) => index = change.node.modified_index.max(index) + 1,
+                Ok(Some(change)) if is_match(&change.node) => return Ok(true),
+                Ok(Some(change)) => index = change.node.modified_index.max(index) + 1,
                 // Later changes have displaced the oldest ones.
-                Ok(Err(error)) if error.is(&[INDEX_CLEARED]) => index += HISTORY_LEN / 10,
-                Ok(Err(V2Error::Rejected { .. })) | Err(_) => break,
-                Ok(Err(error)) => return Err(error),
+                Err(error) if error.is(&[INDEX_CLEARED]) => index += HISTORY_LEN / 10,
+                Ok(None) | Err(V2Error::Rejected { .. }) => break,
+                Err(error) => return Err(error),
             }
         }
         Ok(false)

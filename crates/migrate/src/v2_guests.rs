@@ -1,4 +1,4 @@
-//! Finds the paths that anonymous v2 clients may read in etcd, but not in Callboard.
+//! Finds the paths that anonymous v2 clients may read in the destination, but not in the source.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -7,8 +7,8 @@ use crate::v2_cluster::{V2Cluster, V2Error};
 /// What anonymous v2 clients may read in each cluster. The default exposes nothing.
 #[derive(Default)]
 pub struct GuestAccess<'a> {
-    old: Guest<'a>,
-    new: Guest<'a>,
+    source: Guest<'a>,
+    target: Guest<'a>,
 }
 
 #[derive(Default)]
@@ -22,22 +22,23 @@ enum Guest<'a> {
 }
 
 impl<'a> GuestAccess<'a> {
-    pub async fn read(old: &'a V2Cluster, new: &'a V2Cluster) -> Result<Self, V2Error> {
-        let Some(is_new_protected) = new.auth_status().await else {
+    pub async fn read(source: &'a V2Cluster, target: &'a V2Cluster) -> Result<Self, V2Error> {
+        let Some(is_source_protected) = source.auth_status().await else {
+            let name = &source.name;
             let message =
-                format!("cannot tell whether {} requires a login; run the command again", new.name);
+                format!("cannot tell whether {name} requires a login; run the command again");
             return Err(V2Error::NoResponse(message));
         };
         Ok(GuestAccess {
-            old: Guest::read(old, old.auth_status().await == Some(true)).await,
-            new: Guest::read(new, is_new_protected).await,
+            target: Guest::read(target, target.auth_status().await == Some(true)).await,
+            source: Guest::read(source, is_source_protected).await,
         })
     }
 
-    /// Whether a copy of a path in the old cluster may be public, although the original is not.
+    /// Whether a copy of a path may be public, although the original is not.
     pub async fn exposes(&self, path: &str) -> Result<bool, V2Error> {
-        Ok(self.new.may_read(path).await? != Some(true)
-            && self.old.may_read(path).await? != Some(false))
+        Ok(self.source.may_read(path).await? != Some(true)
+            && self.target.may_read(path).await? != Some(false))
     }
 }
 

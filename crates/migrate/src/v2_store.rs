@@ -17,7 +17,6 @@ use crate::{
     },
     remote::Remote,
     v2_cluster::{MARKER, NO_API, V2Cluster, V2Error},
-    v2_guests::GuestAccess,
     v2_tree::{NodeDifference, Tree},
 };
 
@@ -84,7 +83,7 @@ impl<'a> V2Store<'a> {
             Err(error) => return Ok(Err(error)),
             Ok(()) => {}
         }
-        let hidden = hidden_paths(self.new, self.named.unwrap_or_default()).await;
+        let hidden = hidden_paths(&key_names(self.new).await, self.named.unwrap_or_default());
         let tree = Tree::read(&client, &hidden).await?;
         Ok(Ok(Contents { client, hidden, tree }))
     }
@@ -136,9 +135,6 @@ impl<'a> V2Store<'a> {
         let (Some(path), Ok(Contents { client, .. })) = (path, self.contents().await?) else {
             return Ok(false);
         };
-        if !has_marker(self.new).await? {
-            return Ok(false);
-        }
         match client.has_written(path, value).await {
             Err(V2Error::NoResponse(_)) => Err(Error::Unavailable),
             result => Ok(result?),
@@ -169,8 +165,7 @@ impl<'a> V2Store<'a> {
         if is_copied || (old.nodes.is_empty() && scope != Scope::WholeTree) {
             return Ok(());
         }
-        let new_client = V2Cluster::new(self.new)?;
-        let mut new = Tree::read(&new_client, hidden).await?;
+        let new = Tree::read(&V2Cluster::new(self.new)?, hidden).await?;
         if scope == Scope::WholeTree {
             (comparison.old_revision, comparison.new_revision) =
                 (old.index as i64, new.index as i64);
@@ -182,18 +177,15 @@ impl<'a> V2Store<'a> {
             }
             Scope::WholeTree | Scope::OldNodes => 0,
         };
-        if scope == Scope::Rollback && !self.old.is_callboard {
-            let guests = GuestAccess::read(client, &new_client).await?;
-            remove_protected(&old, &mut new, &guests, comparison).await?;
-        }
-        let v3_names = v3_top_names(&old, &new, cutover);
-        let losses = comparison.losses;
+        let (losses, mut missing_names) = (comparison.losses, BTreeSet::new());
         for (path, difference) in old.differences(&new) {
             let difference = match (difference, scope) {
                 (NodeDifference::Extra, Scope::WholeTree) => "only in the new cluster",
-                (NodeDifference::Extra, Scope::Rollback)
-                    if new.nodes[path].created > cutover && !v3_names.contains(top_name(path)) =>
-                {
+                (NodeDifference::Extra, Scope::Rollback) if new.nodes[path].created > cutover => {
+                    if !old.nodes.contains_key(top_name(path)) {
+                        missing_names.insert(top_name(path));
+                        continue;
+                    }
                     "created in the new cluster, possibly by a v2 client"
                 }
                 (NodeDifference::Extra, _) => continue,
@@ -205,6 +197,13 @@ impl<'a> V2Store<'a> {
                 (NodeDifference::Expiration, _) => "different expiration time",
             };
             comparison.add_loss(format!("v2 store: {path}: {difference}"));
+        }
+        // These are usually v3 keys, which must not crowd out the other differences.
+        if !missing_names.is_empty() {
+            comparison.add_loss(format!(
+                "v2 store: lacks {}, where v2 clients may have created keys in the new cluster",
+                list_names(&missing_names)
+            ));
         }
         if comparison.losses == losses {
             self.copied_at.set(Some(old.index));
@@ -218,13 +217,6 @@ impl<'a> V2Store<'a> {
                 "stop the v2 clients of etcd, and copy the v2 store with `callboard migrate-v2`; \
                  --leave-v2-keys continues without it",
             );
-        }
-        if scope == Scope::Rollback && !v3_names.is_empty() {
-            comparison.not_compared.push(format!(
-                "new v2 keys in top-level directories that etcd's v2 store lacks: {}; \
-                 `callboard migrate-v2 --reverse` copies them",
-                list_names(&v3_names)
-            ));
         }
         Ok(())
     }
@@ -258,38 +250,9 @@ impl<'a> V2Store<'a> {
     }
 }
 
-/// Removes and reports the nodes that `migrate-v2 --reverse` skips because they require a login.
-async fn remove_protected(
-    old: &Tree,
-    new: &mut Tree,
-    guests: &GuestAccess<'_>,
-    comparison: &mut Comparison,
-) -> Result<(), V2Error> {
-    let mut names = BTreeSet::new();
-    for name in top_names(new) {
-        if !old.nodes.contains_key(&name) && guests.exposes(&name).await? {
-            names.insert(name);
-        }
-    }
-    if !names.is_empty() {
-        comparison.not_compared.push(format!(
-            "v2 keys that require a login, and would be public in etcd's v2 store: {}",
-            list_names(&names.iter().map(String::as_str).collect())
-        ));
-    }
-    new.nodes.retain(|path, _| !names.contains(top_name(path)));
-    Ok(())
-}
-
 fn list_names(names: &BTreeSet<&str>) -> String {
     let more = (names.len() > LISTED_NAMES_MAX).then_some("and more");
     names.iter().copied().take(LISTED_NAMES_MAX).chain(more).collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the top-level names that had keys at the revision `cutover`, but are not in the v2 store.
-fn v3_top_names<'a>(old: &Tree, new: &'a Tree, cutover: u64) -> BTreeSet<&'a str> {
-    let keys = new.nodes.iter().filter(|(_, node)| node.value.is_some() && node.created <= cutover);
-    keys.map(|(path, _)| top_name(path)).filter(|name| !old.nodes.contains_key(*name)).collect()
 }
 
 /// Returns the first segments of all paths in a tree.
@@ -306,20 +269,27 @@ async fn has_marker(cluster: &V3Cluster<'_>) -> Result<bool, Error> {
     Ok(Remote::new(cluster).get(MARKER.into(), 0).await?.0.is_some())
 }
 
-/// Returns `named` and the paths of the hidden v2 nodes in a Callboard cluster, whose v3 API lists
-/// them. Without permission for that, the messages about hidden keys still hold.
-pub async fn hidden_paths(cluster: &V3Cluster<'_>, named: &[String]) -> Vec<String> {
-    let mut paths: BTreeSet<String> = named.iter().cloned().collect();
+/// Returns the names of the keys below `/`, which the v3 API lists even if the v2 API does not.
+/// Without permission for that, there are none.
+pub async fn key_names(cluster: &V3Cluster<'_>) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
     let (mut key, range_end) = (Bytes::from_static(b"/"), Bytes::from_static(b"0"));
     let request =
         RangeRequest { range_end, keys_only: true, limit: PAGE_KEYS, ..Default::default() };
     while let Ok(page) = cluster.call(RangeRequest { key, ..request.clone() }).await {
-        for name in page.kvs.iter().filter_map(|key| str::from_utf8(&key.key).ok()) {
-            let end = |at: usize| name[at + 1..].find('/').map_or(name.len(), |len| at + 1 + len);
-            paths.extend(name.match_indices("/_").map(|(at, _)| name[..end(at)].to_owned()));
-        }
+        names.extend(page.kvs.iter().filter_map(|key| String::from_utf8(key.key.to_vec()).ok()));
         let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
         key = key_after(&last.key);
+    }
+    names
+}
+
+/// Returns `named` and the paths of the hidden v2 nodes among the [`key_names`] of a Callboard cluster.
+pub fn hidden_paths(names: &BTreeSet<String>, named: &[String]) -> Vec<String> {
+    let mut paths: BTreeSet<String> = named.iter().cloned().collect();
+    for name in names {
+        let end = |at: usize| name[at + 1..].find('/').map_or(name.len(), |len| at + 1 + len);
+        paths.extend(name.match_indices("/_").map(|(at, _)| name[..end(at)].to_owned()));
     }
     paths.remove(MARKER);
     paths.into_iter().collect()

@@ -42,6 +42,8 @@ pub struct Verification<'a> {
     pub v2_store: V2Store<'a>,
     /// Whether clients can do without the keys of the v2 store.
     pub leaves_v2_keys: bool,
+    /// Whether the operator has checked the passwords of v2 users, which etcd does not expose.
+    pub ignores_v2_passwords: bool,
     /// Whether the cutover enables authentication.
     pub enables_auth: bool,
 }
@@ -200,12 +202,13 @@ impl Verification<'_> {
             let v2_status = client.auth_status().await;
             is_enabled |= v2_status == Some(true);
             // The comparison of the keys reports a v2 API that does not respond at all.
-            if v2_status.is_none() && !self.leaves_v2_keys && client.check_health().await.is_ok() {
+            let is_required = !self.leaves_v2_keys && client.check_health().await.is_ok();
+            if v2_status.is_none() && is_required {
                 comparison.add_uncompared("v2 authentication, because /v2/auth/enable failed");
             }
             match client.account_names().await {
                 Some(names) => v2_names = names,
-                None if !self.leaves_v2_keys && v2_status == Some(true) => {
+                None if is_required || (!self.leaves_v2_keys && v2_status == Some(true)) => {
                     comparison.add_uncompared(
                         "v2 users and roles; pass --from-user=root with its v2 password",
                     );
@@ -229,6 +232,7 @@ impl Verification<'_> {
             return Ok(());
         };
         (comparison.users, comparison.roles) = (old.users.len(), old.roles.len());
+        self.report_v2_passwords(&v2_names, comparison);
         for (kind, name) in v2_names {
             let is_known = match kind {
                 "user" => old.users.contains_key(&name) || new.users.remove(&name).is_some(),
@@ -245,9 +249,6 @@ impl Verification<'_> {
                     comparison.add(format!("v2 {kind} {name}: different permissions"));
                 }
             }
-            if kind == "user" {
-                comparison.not_compared.push(format!("the password of the v2 user {name}"));
-            }
         }
         compare_names("user", &old.users, &new.users, is_reverse, comparison);
         // This role has all permissions, however a release lists them.
@@ -257,6 +258,22 @@ impl Verification<'_> {
         });
         compare_names("role", &roles[0], &roles[1], is_reverse, comparison);
         Ok(())
+    }
+
+    /// Reports that the v2 users among `names` may have other passwords in the new cluster.
+    fn report_v2_passwords(&self, names: &BTreeSet<(&str, String)>, comparison: &mut Comparison) {
+        let users: Vec<_> = names.iter().filter(|it| it.0 == "user").map(|it| &it.1[..]).collect();
+        if users.is_empty() {
+            return;
+        }
+        let what = format!("the passwords of the v2 users {}", users.join(", "));
+        if self.ignores_v2_passwords || self.leaves_v2_keys {
+            comparison.not_compared.push(format!("as requested, {what}"));
+        } else {
+            comparison.add_uncompared(&format!(
+                "{what}; check that they work in both clusters, and pass --ignore-v2-passwords"
+            ));
+        }
     }
 }
 

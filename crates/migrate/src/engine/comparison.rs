@@ -7,8 +7,8 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 
 use super::{
+    client_writes::HISTORY_WAIT,
     contract::{Access, Cluster, Error, Host},
-    merging::HISTORY_WAIT,
     order::CreationOrder,
     pairs::{Pair, Pairs},
     position::{POSITION_KEY, Phase, Stored},
@@ -118,8 +118,8 @@ pub(super) async fn find_lost_keys<C: Cluster>(
     if position.is_at_active() || position.revision == 0 {
         return Ok(comparison);
     }
-    let (copied, merged_until) =
-        (position.revision.min(at_source.revision), at_target.merged_until());
+    let (copied, checked_until) =
+        (position.revision.min(at_source.revision), at_target.checked_until());
     let mut revision = match source.get(POSITION_KEY, copied).await {
         Err(Error::Compacted) => at_source.revision,
         found => found.map(|_| copied)?,
@@ -135,14 +135,15 @@ pub(super) async fn find_lost_keys<C: Cluster>(
         let is_lost = match &pair.target {
             // Clients of the target may have written these.
             Some(copy)
-                if copy.mod_revision > merged_until || (copy.lease != 0 && position.is_partial) =>
+                if copy.mod_revision > checked_until
+                    || (copy.lease != 0 && position.is_partial) =>
             {
                 false
             }
             Some(_) => pair.source.is_some() || !is_foreign(&pair).await?,
             // After a compaction, an old key that was never copied may be the only evidence.
-            None if revision == copied || merged_until != at_target.entry.mod_revision => false,
-            None => match target.get(pair.key.clone(), merged_until).await {
+            None if revision == copied || checked_until != at_target.entry.mod_revision => false,
+            None => match target.get(pair.key.clone(), checked_until).await {
                 Err(Error::Compacted) => false,
                 found => found?.0.is_none(),
             },
@@ -151,7 +152,7 @@ pub(super) async fn find_lost_keys<C: Cluster>(
             lost.insert(pair.key.to_vec());
         }
     }
-    // Merged writes and the parts of a split revision are at the source after the position.
+    // Writes without a position, and the parts of a split revision, are ahead of the position.
     while !lost.is_empty() && revision < at_source.revision {
         for next in source.changes(revision, true, HISTORY_WAIT).await? {
             revision = next.number;
@@ -249,8 +250,7 @@ impl<'a, C: Cluster> Clusters<'a, C> {
         }
         for creation in order.misplaced(self.is_reverse) {
             comparison.add_loss(format!("{}: created in a different order", shown(&creation.key)));
-            comparison.hint =
-                Some("the order is repaired once no client writes to the destination");
+            comparison.hint = Some("--switch repairs the order");
         }
         Ok(comparison)
     }
@@ -278,9 +278,9 @@ impl<'a, C: Cluster> Clusters<'a, C> {
                 );
                 return Ok(lost);
             }
-            (source.merged_until(), source.position.revision)
+            (source.checked_until(), source.position.revision)
         } else if target.position.from == self.source.identity().id {
-            (target.position.revision, target.merged_until())
+            (target.position.revision, target.checked_until())
         } else {
             let mut comparison = Comparison::default();
             comparison.add_uncompared("the keys, because the clusters have no stored position");

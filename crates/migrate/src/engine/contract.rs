@@ -4,21 +4,25 @@ use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 
-/// As the mod revision of a guard, this requires only the value to match.
-pub const ANY_REVISION: i64 = -1;
-
 /// The lease that a replicating process renews at its target, to show that it is running.
 pub const FOLLOWER_LEASE: i64 = 0x63_616c_6c62_6f70;
 /// The lease that a process with `--switch` renews at its target.
 pub const CUTOVER_LEASE: i64 = 0x63_616c_6c62_6f71;
-/// The lease that records in the new cluster that the phase has rejected a forward process.
-pub const REJECTION_LEASE: i64 = 0x63_616c_6c62_6f72;
 /// The lease that identifies the target of a cutover until its position does.
 pub const DESTINATION_LEASE: i64 = 0x63_616c_6c62_6f73;
 /// The lease that records that a `--reverse` process has run, so that a supervisor may start it again.
 pub const REVERSE_LEASE: i64 = 0x63_616c_6c62_6f76;
-/// The leases that earlier releases grant for a rejected `--reverse` process.
-const FORMER_LEASES: [i64; 2] = [0x63_616c_6c62_6f74, 0x63_616c_6c62_6f75];
+/// The lease whose age in the old cluster is the time since `--reverse` last kept leases alive there.
+pub const RENEWAL_CLOCK_LEASE: i64 = 0x63_616c_6c62_6f77;
+/// The leases that serve as records. Only earlier releases grant the last three.
+pub const RECORD_LEASES: [i64; 6] = [
+    DESTINATION_LEASE,
+    REVERSE_LEASE,
+    RENEWAL_CLOCK_LEASE,
+    0x63_616c_6c62_6f72,
+    0x63_616c_6c62_6f74,
+    0x63_616c_6c62_6f75,
+];
 /// The TTL of a lease that serves as a record, because a key would take a revision: ten years.
 pub const RECORD_TTL: i64 = 10 * 365 * 24 * 3600;
 
@@ -225,9 +229,7 @@ pub trait Cluster {
 
     /// Lists the leases other than the migration's own.
     async fn client_leases(&self) -> Result<Option<BTreeSet<i64>>, Error> {
-        let own =
-            [FOLLOWER_LEASE, CUTOVER_LEASE, REJECTION_LEASE, DESTINATION_LEASE, REVERSE_LEASE];
-        let own = own.into_iter().chain(FORMER_LEASES).collect();
+        let own = [FOLLOWER_LEASE, CUTOVER_LEASE].into_iter().chain(RECORD_LEASES).collect();
         Ok(self.leases().await?.map(|ids| &ids - &own))
     }
 

@@ -1,6 +1,8 @@
 //! `--switch`: blocks writes to the source and brings the target to a state in which clients can
 //! continue there. Everything that is slow or likely to fail is done before writes are blocked.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use callboard_client::output::shown;
 use futures_util::future::try_join_all;
@@ -28,20 +30,16 @@ const PADDING_BATCH: i64 = 256;
 const PADDING_MAX: i64 = 1_000_000;
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
-    /// Takes the next step of the cutover. `merged_at` is the target revision up to which this
+    /// Takes the next step of the cutover. `checked_until` is the target revision up to which this
     /// round has restored lost keys. Returns whether the cutover is complete.
     pub(super) async fn advance_cutover(
         &self,
         cursor: &mut Cursor,
-        merged_at: i64,
+        checked_until: i64,
     ) -> Result<bool, Error> {
         let lag = self.status.source_revision.get() - cursor.revision;
         match self.stage.get() {
-            Stage::Blocked if lag <= 0 => return self.finish(cursor, merged_at).await,
-            // A blocked source postpones merges, and a repair would skip its changes to those keys.
-            Stage::Replicating
-                if (1..=LAG_MAX).contains(&lag)
-                    && self.source.access().await? != Access::Accepted => {}
+            Stage::Blocked if lag <= 0 => return self.finish(cursor, checked_until).await,
             Stage::Replicating if lag <= LAG_MAX => self.compare(cursor).await?,
             Stage::Compared if lag <= LAG_MAX => self.block(cursor).await?,
             _ => {}
@@ -57,11 +55,13 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     async fn compare(&self, cursor: &Cursor) -> Result<(), Error> {
         self.check_no_trial().await?;
         self.waiting_for.set("the comparison of all keys");
-        let (unmerged, _) = self.client_writes(cursor).await?;
+        let writes = self.unmarked_writes(cursor).await?;
+        // The next round examines these keys.
+        let unchecked: BTreeSet<_> = writes.iter().map(|write| &write.change.key).collect();
         let mut has_difference = false;
         let mut local_keys = Vec::new();
         let is_expected = async |pair: &Pair| {
-            if unmerged.contains_key(&pair.key) {
+            if unchecked.contains(&pair.key) {
                 return Ok(true);
             }
             if self.is_local(cursor, pair).await? {
@@ -70,7 +70,14 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 }
                 return Ok(true);
             }
-            // A merged write is in the source at a later revision than the position.
+            // A blocked etcd keeps the keys of an expired lease.
+            if let (Some(entry), None) = (&pair.source, &pair.target)
+                && entry.lease != 0
+                && !self.source.is_alive(entry.lease).await?
+            {
+                return Ok(true);
+            }
+            // A write without a position is ahead of the position.
             has_difference = has_difference
                 || content_of(self.source.get(pair.key.clone(), 0).await?.0.as_ref())
                     != content_of(pair.target.as_ref());
@@ -139,7 +146,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Completes a cutover whose target has caught up with the blocked source.
-    async fn finish(&self, cursor: &mut Cursor, merged_at: i64) -> Result<bool, Error> {
+    async fn finish(&self, cursor: &mut Cursor, checked_until: i64) -> Result<bool, Error> {
         let (source, target) = (self.source.identity(), &self.target.identity().name);
         self.check_no_trial().await?;
         self.accounts.copy(false).await?;
@@ -157,7 +164,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.waiting_for.set("the comparison of the v2 store");
         check(&self.accounts.recheck(false).await?)?;
         self.check_leases_are_kept().await?;
-        if !self.renew_leases(cursor, merged_at).await? {
+        if !self.renew_leases(cursor, checked_until).await? {
             return Ok(false);
         }
         self.accounts.activate().await?;
@@ -215,11 +222,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Gives every lease its full TTL at the target, so that its client has time to get there.
-    /// Returns false if one may have lapsed, and lost its keys, since the revision `merged_at`.
-    async fn renew_leases(&self, cursor: &Cursor, merged_at: i64) -> Result<bool, Error> {
+    /// Returns false if one may have lapsed, and lost its keys, since the revision `checked_until`.
+    async fn renew_leases(&self, cursor: &Cursor, checked_until: i64) -> Result<bool, Error> {
         self.waiting_for.set("all leases to be renewed");
         let ids = self.leases.sync(cursor.revision, true).await?;
-        Ok(ids.into_iter().all(|id| self.leases.is_renewed_since(id, merged_at)))
+        Ok(ids.into_iter().all(|id| self.leases.is_renewed_since(id, checked_until)))
     }
 
     /// Fails while a deployment is on trial, because the other cluster could not revert it.

@@ -8,9 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use super::{
     TICK,
     comparison::Comparison,
-    contract::{
-        Access, Cluster, DESTINATION_LEASE, Error, Host, Operation, REJECTION_LEASE, REVERSE_LEASE,
-    },
+    contract::{Access, Cluster, Error, Host, Operation, RECORD_LEASES},
     leases::{PARALLEL, may_be_in_use},
     pairs::Pairs,
     phase::State,
@@ -109,7 +107,7 @@ pub async fn finish<'a, C: Cluster>(old: &'a C, new: &'a C) -> Result<&'a C, Err
         retired.commit(None, vec![record.store(), delete(MARK_KEY)]).await?;
     }
     active.commit(None, vec![delete(POSITION_KEY), delete(MARK_KEY)]).await?;
-    for id in [REJECTION_LEASE, DESTINATION_LEASE, REVERSE_LEASE] {
+    for id in RECORD_LEASES {
         active.revoke(id).await?;
     }
     Ok(active)

@@ -23,6 +23,8 @@ pub(super) const PARALLEL: usize = 32;
 const ENDED_LEASE_TTL: i64 = 60;
 /// A TTL of this many seconds gives a client time to move, and is too long to wait for.
 pub(super) const LONG_TTL: i64 = 300;
+/// The shortest TTL in seconds at which a client's renewals can be told from the migration's own.
+pub(super) const OBSERVABLE_TTL_MIN: i64 = 6;
 /// How long leases are kept alive for a source that does not respond. It may have been shut down.
 const OUTAGE_MAX: Duration = Duration::from_mins(5);
 /// The precision with which servers report a TTL.
@@ -244,6 +246,13 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         })
     }
 
+    /// Whether a client has recently renewed a lease at the target.
+    pub async fn is_used_at_target(&self, id: i64) -> Result<bool, Error> {
+        self.observe(TARGET, id).await?;
+        let kept = self.kept.borrow();
+        Ok(kept.get(&id).is_some_and(|lease| lease.used_until[TARGET] > self.host.now()))
+    }
+
     /// Treats all leases as if they had been watched at the target until now.
     pub fn mark_all_watched(&self) {
         for lease in self.kept.borrow_mut().values_mut() {
@@ -381,7 +390,13 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             lease.ttl = Duration::from_secs(found.granted_ttl as u64);
             lease.check_due = sent_at + lease.ttl / 6;
             // After an interruption, a client can take a whole TTL to show itself.
-            let start = if now < lease.watched.1 { lease.watched.0 } else { now + lease.ttl };
+            let start = if now < lease.watched.1 {
+                lease.watched.0
+            } else if found.granted_ttl < OBSERVABLE_TTL_MIN {
+                Duration::MAX
+            } else {
+                now + lease.ttl
+            };
             lease.watched = (start, now + lease.ttl / 2);
         }
         let is_behind = side == SOURCE && lease.is_source_behind;

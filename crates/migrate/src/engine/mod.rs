@@ -1,4 +1,4 @@
-//! The decisions of a migration: where to start, what to copy and merge, and when to cut over.
+//! The decisions of a migration: where to start, what to copy, and when to cut over.
 //! `docs/internals/migration-protocol.md` describes the protocol.
 //!
 //! The engine has no clock, I/O, threads or randomness. It reaches the clusters and the time only
@@ -7,13 +7,13 @@
 //! It works in rounds, and each round begins with the position stored at the target. Any error
 //! therefore just ends the round, and resuming after a crash is no different from the next round.
 
+mod client_writes;
 pub mod comparison;
 pub mod contract;
 mod cutover;
 pub mod finishing;
 mod lease_safety;
 mod leases;
-mod merging;
 mod order;
 pub mod pairs;
 pub mod phase;
@@ -59,6 +59,8 @@ pub trait AccountSync {
     /// Compares the v2 store again, because blocking etcd does not stop writes to it.
     /// `is_switched` means that clients may have changed the target since an earlier cutover.
     async fn recheck(&self, is_switched: bool) -> Result<Comparison, Error>;
+    /// Whether the source has keys in a separate v2 store.
+    async fn has_v2_store(&self) -> bool;
     /// Whether a key that only the target has is a copy from the source's v2 store.
     async fn is_v2_key(&self, key: &[u8]) -> Result<bool, Error>;
     /// Whether such a key is a copy of one that the v2 store has recently deleted. This is slow.
@@ -72,8 +74,6 @@ pub trait AccountSync {
 pub struct Options {
     /// Whether the source is the new cluster.
     pub is_reverse: bool,
-    /// Whether the source's keys must never be changed.
-    pub is_one_way: bool,
     /// How long a cutover may block writes, or `None` to replicate without one.
     pub switch_timeout: Option<Duration>,
     /// Whether to discard the target's own keys and changes.
@@ -82,6 +82,8 @@ pub struct Options {
     pub unblocked_cutover: Option<i64>,
     /// Whether a cutover accepts users, roles and leased keys that only the target has.
     pub keeps_extra: bool,
+    /// Whether a cutover accepts leases that may expire although their clients renew them.
+    pub allows_lease_expiry: bool,
     /// The maximum number of operations per transaction, including the position.
     pub operations_max: usize,
 }
@@ -154,10 +156,6 @@ pub struct Engine<'a, C, H, A> {
     needs_history_check: Cell<bool>,
     /// The number of copies that the comparison before the cutover has caused.
     repairs: Cell<u32>,
-    /// Whether clients have written to the target.
-    has_merged: Cell<bool>,
-    /// The number of rounds whose merges have begun but not completed, and so may still arrive.
-    open_merge_rounds: Cell<u64>,
     /// The number of transactions allowed in flight.
     window: Cell<usize>,
     checkpoint: Cell<Option<Checkpoint>>,
@@ -193,8 +191,6 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             needs_copy: Cell::new(false),
             needs_history_check: Cell::new(false),
             repairs: Cell::new(0),
-            has_merged: Cell::new(false),
-            open_merge_rounds: Cell::new(0),
             window: Cell::new(WINDOW_MAX),
             checkpoint: Cell::new(None),
             blocked_at: Cell::new(None),
@@ -263,21 +259,21 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         }
         let cursor = self.locate(cursor, stored, &opposite).await?;
         if self.stage.get() == Stage::Starting {
-            self.open(cursor, state, &opposite).await?;
+            self.open(cursor, state).await?;
         }
         if self.stage.get() == Stage::Switched {
             return self.confirm_cutover(cursor, state).await;
         }
-        let (merged_at, unmerged) = self.merge(cursor).await?;
+        let checked_until = self.check_client_writes(cursor).await?;
         if cursor.revision == 0 {
-            self.copy_keys(cursor, merged_at, &unmerged).await?;
+            self.copy_keys(cursor, checked_until).await?;
             return Ok(false);
         }
         self.waiting_for.set("the destination to catch up");
         let copied = cursor.revision;
         self.follow(cursor).await?;
         if !self.is_follower() {
-            return self.advance_cutover(cursor, merged_at).await;
+            return self.advance_cutover(cursor, checked_until).await;
         }
         // Under load, a cutover would lose every race for the position.
         if cursor.revision > copied && self.target.is_alive(CUTOVER_LEASE).await? {
@@ -302,6 +298,9 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             let result = self.leases.sync(copied, false).await;
             if let Err(error @ Error::Failed(_)) = result {
                 return Err(error);
+            }
+            if result.is_ok() {
+                _ = self.record_renewals().await; // a blocked or full cluster grants no lease
             }
             self.host.sleep(2 * TICK).await;
         }

@@ -26,7 +26,7 @@ impl Creation {
 }
 
 /// Returns the directory within which a key's order counts. All leased keys are in one, `None`.
-pub fn directory(key: &Bytes, lease: i64) -> Option<Bytes> {
+fn directory(key: &Bytes, lease: i64) -> Option<Bytes> {
     (lease == 0).then(|| key.slice(..key.iter().rposition(|&byte| byte == b'/').unwrap_or(0)))
 }
 

@@ -89,14 +89,14 @@ impl State {
     }
 }
 
-/// Returns the failure for a target whose keys are not known to be copies of the source's.
-pub fn unproven_copy(source: &str, target: &str) -> Error {
-    Error::Failed(format!(
+/// Returns the message for a target whose keys are not known to be copies of the source's.
+pub fn unproven_copy(source: &str, target: &str) -> String {
+    format!(
         "{target} contains keys that differ from those in {source}, and no record shows that they \
          are copies\n\
          no keys were changed\n\
          start with an empty cluster, or restore a copy that is later than the source's last \
          compaction\n\
          --overwrite deletes or replaces all keys that differ"
-    ))
+    )
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::contract::{Change, Cluster, Entry, Error, Operation};
+use super::contract::{Change, Cluster, Content, Entry, Error, Operation};
 
 /// The target key that holds the [`Position`]. Nearly every transaction of a migration writes it.
 pub const POSITION_KEY: Bytes = Bytes::from_static(b"callboard/migration");
@@ -24,6 +24,12 @@ pub fn is_own_change(change: &Change) -> bool {
 /// Returns the operation that marks its revision as the migration's own.
 pub fn mark(run: i64) -> Operation {
     Operation::set(MARK_KEY, Some((run.to_string().into(), 0)))
+}
+
+/// Returns the checksum by which a position announces a write.
+pub fn checksum(key: &[u8], content: &Content) -> u32 {
+    let value = content.as_ref().map_or(&[][..], |(value, _)| value);
+    crc32c::crc32c_append(crc32c::crc32c(key), value)
 }
 
 /// The phase of a migration. Each one is entered by a command.
@@ -49,12 +55,12 @@ pub struct Position {
     pub from: String,
     /// The other cluster's revision, or 0 while all keys are being copied.
     pub revision: i64,
-    /// The first local revision that may contain client writes that the other cluster lacks. If the
+    /// The first local revision that has not been checked for client writes. If the
     /// position itself was written at this revision, there are none.
     pub expected_at: i64,
     /// Increases each time a migration starts. If two are running, the later one continues.
     pub run: i64,
-    /// Whether this cluster may have client keys that the other one lacks.
+    /// Whether this cluster may have keys that the other one lacks, such as copies of v2 keys.
     #[serde(default)]
     pub is_partial: bool,
     /// Whether the same changes have different revisions in the two clusters.
@@ -64,8 +70,12 @@ pub struct Position {
     #[serde(default)]
     pub sequence: u64,
     /// The result of [`Stored::cutover_revision`] for the position that a later run has replaced.
+    /// Only 0.10.0 and earlier releases store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover_at: Option<i64>,
+    /// The [`checksum`] of the put that follows, if that has no room for a position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub announced: Option<u32>,
     /// The phase of the run that has stored the position.
     #[serde(default)]
     pub phase: Phase,
@@ -108,12 +118,12 @@ impl Stored {
 
     /// Returns the local revision at which clients moved to this cluster, or 0 if that is unknown.
     pub fn cutover_revision(&self) -> i64 {
-        let merged_until = if self.position.expected_at == 0 { 0 } else { self.merged_until() };
-        self.position.cutover_at.unwrap_or(merged_until)
+        let checked_until = if self.position.expected_at == 0 { 0 } else { self.checked_until() };
+        self.position.cutover_at.unwrap_or(checked_until)
     }
 
-    /// Returns the last local revision up to which the other cluster has all client writes.
-    pub fn merged_until(&self) -> i64 {
+    /// Returns the last local revision that has been checked for client writes.
+    pub fn checked_until(&self) -> i64 {
         match (self.position.expected_at, self.entry.mod_revision) {
             // Version 0.2.0 stores 0 during a copy.
             (0, _) => self.revision,
@@ -131,8 +141,8 @@ pub struct Cursor {
     pub guard: Entry,
     /// The source revision up to which the target has all changes, or 0 if it needs a copy.
     pub revision: i64,
-    /// The target revision up to which the source has all client writes.
-    pub merged_until: i64,
+    /// The last target revision that has been checked for client writes.
+    pub checked_until: i64,
     /// The latest known revision of the target.
     pub target_revision: i64,
     pub is_partial: bool,
@@ -143,7 +153,7 @@ impl Cursor {
     /// Advances to `revision` of the source, assuming that this takes the target's next revision.
     /// Returns the operation that stores the new position, whose other fields are those of `base`.
     pub fn advance(&mut self, revision: i64, base: Position) -> Operation {
-        let expected_at = self.merged_until + 1;
+        let expected_at = self.checked_until + 1;
         self.add_own_revisions(1, self.target_revision + 1);
         self.revision = revision;
         // The record of a cutover follows all of the source's revisions, so it displaces none.
@@ -151,7 +161,7 @@ impl Cursor {
         let position = Position {
             revision,
             expected_at,
-            is_partial: self.is_partial || self.merged_until < self.target_revision,
+            is_partial: self.is_partial || self.checked_until < self.target_revision,
             is_renumbered: self.is_renumbered,
             ..base
         };
@@ -161,10 +171,10 @@ impl Cursor {
         store
     }
 
-    /// Corrects the assumption of [`Cursor::advance`] if clients have written in between.
+    /// Corrects the assumption of [`Cursor::advance`] if others have written in between.
     pub fn confirm(&mut self, written_at: i64) {
         if written_at != self.target_revision {
-            self.merged_until = self.merged_until.min(self.target_revision - 1);
+            self.checked_until = self.checked_until.min(self.target_revision - 1);
             (self.target_revision, self.guard.mod_revision) = (written_at, written_at);
             self.is_renumbered = true;
         }
@@ -172,8 +182,8 @@ impl Cursor {
 
     /// Records that the migration has made `count` revisions, of which `last` is the latest.
     pub fn add_own_revisions(&mut self, count: i64, last: i64) {
-        if self.merged_until + count == last {
-            self.merged_until = last;
+        if self.checked_until + count == last {
+            self.checked_until = last;
         }
         self.target_revision = last;
     }
@@ -189,13 +199,20 @@ mod tests {
         let position = Position::parse(released.as_bytes());
         let stored = released.replace('}', r#","sequence":0,"phase":"copying"}"#);
         assert_eq!(position.store().content, Some((stored.into(), 0)));
+        let announced = Some(checksum(b"1234", &Some(("56789".into(), 7))));
+        let stored =
+            released.replace('}', r#","sequence":0,"announced":3808858755,"phase":"copying"}"#);
+        assert_eq!(
+            Position { announced, ..position.clone() }.store().content,
+            Some((stored.into(), 0))
+        );
         let oldest = Position::parse(br#"{"from":"a1","revision":7,"expected_at":9,"run":2}"#);
         assert_eq!(oldest, Position { is_renumbered: false, ..position.clone() });
-        for (expected_at, written_at, merged_until) in [(9, 9, 9), (9, 11, 8), (0, 11, 20)] {
+        for (expected_at, written_at, checked_until) in [(9, 9, 9), (9, 11, 8), (0, 11, 20)] {
             let entry = Entry { mod_revision: written_at, ..Entry::default() };
             let position = Position { expected_at, ..position.clone() };
             let stored = Stored { entry, position, revision: 20 };
-            assert_eq!(stored.merged_until(), merged_until);
+            assert_eq!(stored.checked_until(), checked_until);
             assert_eq!(stored.cutover_revision() == 0, expected_at == 0);
         }
     }

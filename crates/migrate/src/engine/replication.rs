@@ -11,14 +11,14 @@ use futures_util::future::try_join_all;
 use super::{
     AccountSync, Activity, Engine, TICK,
     contract::{Cluster, Content, Error, Host, Operation, Revision, content_of},
-    order::{Creation, CreationOrder, directory},
+    order::{Creation, CreationOrder},
     pairs::{Pair, Pairs},
     position::{Cursor, POSITION_KEY, Stored, is_own_change, is_own_key},
     writing::{TRANSACTION_BYTES, WriteStep},
 };
 
-/// How long a round waits for changes, and how long if clients also write to the target.
-const IDLE_WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(100));
+/// How long a round waits for changes.
+const IDLE_WAIT: Duration = Duration::from_secs(1);
 /// The amount of data that a copy collects before it writes.
 const COPY_BYTES: usize = 4 << 20;
 /// The size of the values that a copy holds until their keys are due. Others are read again.
@@ -35,26 +35,23 @@ pub(super) struct Checkpoint {
 }
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
-    /// Makes the target's keys, as of its revision `merged_at`, match the source's. What clients
-    /// write afterward is left for the next merge.
+    /// Makes the target's keys, as of its revision `checked_until`, match the source's. Later
+    /// writes at the target are left for the next round to examine.
     pub(super) async fn copy_keys(
         &self,
         cursor: &mut Cursor,
-        merged_at: i64,
-        unmerged: &BTreeSet<Bytes>,
+        checked_until: i64,
     ) -> Result<(), Error> {
         self.status.activity.set(Activity::Copying);
         self.status.keys.set(0);
         self.waiting_for.set("the copy of all keys");
         let revision = Stored::read(self.source).await?.revision;
-        let mut pairs = Pairs::new((self.source, revision), (self.target, merged_at));
+        let mut pairs = Pairs::new((self.source, revision), (self.target, checked_until));
         let (mut operations, mut bytes) = (Vec::new(), 0);
         let (mut order, mut held, mut held_bytes) = (CreationOrder::default(), BTreeMap::new(), 0);
         while let Some(pair) = pairs.next().await? {
             self.status.keys.update(|keys| keys + 1);
-            if unmerged.contains(&pair.key)
-                || (!pair.is_equal() && self.is_local(cursor, &pair).await?)
-            {
+            if !pair.is_equal() && self.is_local(cursor, &pair).await? {
                 continue;
             }
             order.add(&pair);
@@ -105,12 +102,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         for group in keys.chunk_by(|a, b| a.revision == b.revision) {
             let (mut deletes, mut creations) = (Vec::new(), Vec::new());
             for (key, put) in group.iter().zip(&mut puts) {
-                // A client's write would be lost between the delete and the put, which cannot share
-                // a transaction. Leased keys are moved regardless, because they may be locks.
-                let is_leased = matches!(put.content, Some((_, lease)) if lease != 0);
-                if key.unchanged_at.is_some() && !is_leased && self.has_merged.get() {
-                    continue;
-                }
                 if !key.is_missing() {
                     deletes.push(Operation {
                         expected: key.unchanged_at,
@@ -125,8 +116,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.write(cursor, steps).await
     }
 
-    /// Whether a key belongs only at the target: it is a copy from the source's v2 store, or a client
-    /// has written it with a lease that the source lacks.
+    /// Whether a key belongs only at the target: it is a copy from the source's v2 store, or it
+    /// has a lease that the source lacks, which releases up to 0.10.0 have accepted.
     pub(super) async fn is_local(&self, cursor: &Cursor, pair: &Pair) -> Result<bool, Error> {
         if pair.source.is_none() && self.accounts.is_v2_key(&pair.key).await? {
             return Ok(true);
@@ -143,8 +134,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if is_current && !self.is_follower() {
             return Ok(());
         }
-        let wait = if self.has_merged.get() { IDLE_WAIT.1 } else { IDLE_WAIT.0 };
-        let revisions = self.source.changes(cursor.revision, false, wait).await;
+        let revisions = self.source.changes(cursor.revision, false, IDLE_WAIT).await;
         if revisions.is_err() && self.is_follower() {
             self.needs_history_check.set(true);
         }
@@ -157,30 +147,24 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             );
             self.needs_copy.set(true);
         }
-        let (mut steps, mut created_in) = (Vec::<WriteStep>::new(), BTreeSet::new());
+        let (mut steps, mut has_last_created) = (Vec::<WriteStep>::new(), false);
         for revision in revisions? {
-            // With clients in both clusters, keys of different directories have no common order.
-            let created = revision.changes.iter().filter(|change| change.is_creation);
-            let created: BTreeSet<_> = created
-                .filter_map(|change| Some(directory(&change.key, change.content.as_ref()?.1)))
-                .map(|directory| directory.filter(|_| self.has_merged.get()))
-                .collect();
+            let has_created = revision.changes.iter().any(|change| change.is_creation);
             let step = to_step(revision);
             // While the revisions match, each one needs its own transaction. So does each creation,
             // or two keys would get the same create revision.
-            let may_join = cursor.is_renumbered && created.is_disjoint(&created_in);
+            let may_join = cursor.is_renumbered && !(has_created && has_last_created);
             if let Some(last) = steps.last_mut().filter(|it| may_join && self.can_join(it, &step)) {
                 last.revision = step.revision;
                 last.operations.extend(step.operations);
-                created_in.extend(created);
+                has_last_created |= has_created;
             } else {
                 steps.push(step);
-                created_in = created;
+                has_last_created = has_created;
             }
         }
         // Clients may have returned to the old cluster while this round waited for the new one.
-        if self.options.is_one_way
-            && self.options.is_reverse
+        if self.options.is_reverse
             && !steps.is_empty()
             && self.check_position(cursor).await? > cursor.target_revision
         {
@@ -205,7 +189,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 }
             }
         }
-        let (source, target) = (cursor.revision, cursor.merged_until);
+        let (source, target) = (cursor.revision, cursor.checked_until);
         self.checkpoint.set((target > 0).then_some(Checkpoint { source, target, checked_at: now }));
         Ok(())
     }

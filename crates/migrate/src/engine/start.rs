@@ -4,15 +4,16 @@
 
 use super::{
     AccountSync, Engine, STALL_TIME, Stage, TICK,
+    client_writes::UnmarkedWrite,
     comparison::find_lost_keys,
     contract::{
-        Access, CUTOVER_LEASE, Cluster, DESTINATION_LEASE, Entry, Error, FOLLOWER_LEASE, Host,
-        Operation, RECORD_TTL, REJECTION_LEASE, REVERSE_LEASE,
+        Access, CUTOVER_LEASE, Cluster, DESTINATION_LEASE, Error, FOLLOWER_LEASE, Host, RECORD_TTL,
+        REVERSE_LEASE,
     },
     leases::LeaseMode,
     pairs::{Keys, Pair, Pairs},
     phase::{State, unproven_copy},
-    position::{Cursor, MARK_KEY, Phase, Position, Stored, mark},
+    position::{Cursor, MARK_KEY, Phase, Stored, mark},
 };
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
@@ -64,6 +65,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             }
             self.check_is_destination(state, stored).await?;
         }
+        if is_reverse && !state.is_blocked && self.leases.mode.get() == LeaseMode::Idle {
+            self.check_no_client_has_returned().await?;
+        }
         if self.leases.mode.get() != LeaseMode::Mirror {
             self.leases.mode.set(LeaseMode::Renew);
         }
@@ -80,8 +84,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         let has_sent_heartbeats =
             self.leases.mode.get() == LeaseMode::Mirror || self.status.is_standing_by.get();
-        if self.options.is_one_way
-            && self.is_follower()
+        if self.is_follower()
             && !has_sent_heartbeats
             && self.target.is_alive(FOLLOWER_LEASE).await?
         {
@@ -118,23 +121,16 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Err(Error::Failed(format!(
             "cannot switch: {target} has no record of the cutover that blocks {source}\n\
              if the clients have moved to another cluster, use that cluster's endpoints\n\
-             if they already use {target}, replicate in the other direction or pass --finish\n\
+             if they already use {target}, end the migration with --finish --force\n\
              if they have not moved, run `callboard alarm disarm` in {source} and switch again\n\
              nothing was changed"
         )))
     }
 
     /// Keeps a replicating process from unblocking its target, unless it was started for that after
-    /// the cutover. After a rollback, a supervised or `--one-way` process needs `alarm disarm`.
+    /// the cutover. After a rollback, a forward process needs `alarm disarm`.
     async fn check_cutover_is_kept(&self, state: State, opposite: &Stored) -> Result<(), Error> {
         let (is_reverse, target) = (self.options.is_reverse, &self.target.identity().name);
-        if !is_reverse
-            && state.is_new_active == Some(true)
-            && state.phase != Phase::Finished
-            && !self.is_admitted.get()
-        {
-            _ = self.keep_alive(REJECTION_LEASE, RECORD_TTL).await; // a full cluster grants none
-        }
         if !state.is_blocked || state.is_new_active != Some(is_reverse) {
             self.was_target_unblocked.set(true);
             if is_reverse && state.phase != Phase::Finished {
@@ -157,11 +153,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                      once all clients have left that cluster, run it with --unblock {cutover}"
                 )
             }
-            (Phase::Switched, false)
-                if is_stale
-                    || self.options.is_one_way
-                    || self.target.is_alive(REJECTION_LEASE).await? =>
-            {
+            (Phase::Switched, false) => {
                 format!(
                     "a rollback has blocked {target}\n\
                      to migrate again once all clients have returned, run `callboard alarm disarm` \
@@ -236,12 +228,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             }
             return Err(self.superseded("another `migrate` process has taken over"));
         }
-        let has_moved =
-            cursor.as_ref().is_some_and(|it| it.guard.mod_revision != stored.entry.mod_revision);
-        if (has_moved || self.open_merge_rounds.get() > 0) && own.run < self.run.get() {
-            // Under load, an earlier process wins every race for the position or for the merges.
-            self.take_over(&stored.entry, opposite).await;
-        }
         self.status.source_revision.set(opposite.revision);
         if self.needs_history_check.get() {
             self.check_history(&stored, opposite).await?;
@@ -260,35 +246,12 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(cursor.insert(found))
     }
 
-    /// Makes earlier processes yield, by storing a higher run at the source if that is allowed.
-    async fn take_over(&self, at_target: &Entry, opposite: &Stored) {
-        if self.options.is_one_way {
-            return;
-        }
-        let Position { run, sequence, phase, from: at, .. } = self.next_position();
-        // Until the target has a later position, the source's is the only starting point.
-        let is_needed = opposite.position.from == self.target.identity().id
-            && opposite.position.run > Position::parse(&at_target.value).run;
-        let base = if is_needed {
-            opposite.position.clone()
-        } else {
-            Position { phase, ..Position::default() }
-        };
-        let cutover_at = Some(opposite.cutover_revision());
-        let store = Position { run, sequence, cutover_at, at, ..base }.store();
-        let store = Operation { expected: Some(opposite.entry.mod_revision), ..store };
-        // A source that rejects this write has no load. Of two equal runs, the slower one loses.
-        if self.source.commit(None, vec![store]).await != Ok(None) {
-            self.run.set(run + 1);
-        }
-    }
-
     async fn find_start(&self, stored: &Stored, opposite: &Stored) -> Result<Cursor, Error> {
         let (source, target) = (self.source.identity(), self.target.identity());
         let (own, other) = (&stored.position, &opposite.position);
         let is_reversal = other.run > own.run && other.from == target.id;
         let copy =
-            Cursor { merged_until: stored.revision, is_renumbered: true, ..Cursor::default() };
+            Cursor { checked_until: stored.revision, is_renumbered: true, ..Cursor::default() };
         let may_be_restored =
             self.stage.get() == Stage::Starting || own.revision > opposite.revision;
         if may_be_restored && !self.check_history(stored, opposite).await? {
@@ -298,7 +261,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if !is_reversal && own.from == source.id && own.revision <= opposite.revision {
             return Ok(Cursor {
                 revision: own.revision,
-                merged_until: stored.merged_until(),
+                checked_until: stored.checked_until(),
                 is_partial: own.is_partial,
                 is_renumbered: own.is_renumbered,
                 ..Cursor::default()
@@ -307,10 +270,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if is_reversal && (1..=stored.revision).contains(&other.revision) {
             // Matching revisions stay matched if the position itself has taken one.
             let last = if other.is_renumbered { i64::MAX } else { other.revision };
-            let revision = if other.is_partial { 0 } else { opposite.merged_until().min(last) };
+            let revision = if other.is_partial { 0 } else { opposite.checked_until().min(last) };
             return Ok(Cursor {
                 revision,
-                merged_until: other.revision,
+                checked_until: other.revision,
                 is_renumbered: other.is_renumbered || other.revision != revision,
                 ..Cursor::default()
             });
@@ -333,7 +296,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if self.may_overwrite.get() {
             return Ok(copy);
         }
-        Err(unproven_copy(&source.name, &target.name))
+        Err(self.with_v2_advice(unproven_copy(&source.name, &target.name)).await)
     }
 
     /// Fails if the source lacks changes that were copied from it, or returns false if
@@ -377,14 +340,17 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         let mut cursor = Cursor {
             revision,
-            merged_until: revision,
+            checked_until: revision,
             target_revision: target,
             ..Cursor::default()
         };
         if distance > 0 {
             self.skip_unmarked(&mut cursor).await?;
-            for (key, write) in self.client_writes(&cursor).await?.0 {
-                if !write.change.is_leased_delete() && !self.accounts.is_v2_key(&key).await? {
+            for UnmarkedWrite { change, .. } in self.unmarked_writes(&cursor).await? {
+                if !change.is_leased_delete()
+                    && !self.is_v2_copy(&change).await?
+                    && !self.is_displaced(&cursor, &change).await?
+                {
                     return Ok(None);
                 }
             }
@@ -417,12 +383,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Enters the phase of this command, and starts to change the target.
-    pub(super) async fn open(
-        &self,
-        cursor: &mut Cursor,
-        state: State,
-        opposite: &Stored,
-    ) -> Result<(), Error> {
+    pub(super) async fn open(&self, cursor: &mut Cursor, state: State) -> Result<(), Error> {
         self.skip_unmarked(cursor).await?;
         let has_left = state.is_new_active == Some(!self.options.is_reverse);
         if has_left && state.is_confirmed {
@@ -433,19 +394,17 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.check_leases_are_kept().await?;
         }
         if state.is_blocked && state.is_new_active == Some(self.options.is_reverse) {
-            self.reverse_roles(cursor, state, opposite).await?;
+            self.reverse_roles(state).await?;
         } else if self.is_follower() && state.phase == Phase::Switching {
             self.source.set_alarm(Access::Switching, false).await?;
             self.host.note("a cutover was interrupted; canceling it".to_owned());
             return Err(self.restart());
-        } else if self.is_follower() && self.target.is_alive(FOLLOWER_LEASE).await? {
-            self.take_over(&cursor.guard, opposite).await;
         }
         _ = self.send_heartbeat().await;
         self.leases.mode.set(LeaseMode::Mirror);
         self.accounts.copy(false).await?;
-        if self.may_overwrite.take() && cursor.merged_until < cursor.target_revision {
-            (cursor.revision, cursor.merged_until) = (0, cursor.target_revision);
+        if self.may_overwrite.take() && cursor.checked_until < cursor.target_revision {
+            (cursor.revision, cursor.checked_until) = (0, cursor.target_revision);
         }
         self.status.is_standing_by.set(false);
         self.stage.set(Stage::Replicating);
@@ -453,36 +412,16 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 
     /// Makes the source of an earlier cutover writable, so that it can be the target.
-    async fn reverse_roles(
-        &self,
-        cursor: &Cursor,
-        state: State,
-        opposite: &Stored,
-    ) -> Result<(), Error> {
-        if !state.is_confirmed && self.options.is_one_way {
-            return Err(Error::Failed(format!(
-                "{} has no record of the cutover that blocks {}\n\
-                 repeat an interrupted cutover; otherwise, if the clients use that cluster, run \
-                 this command once without --one-way",
-                self.source.identity().name,
-                self.target.identity().name
-            )));
-        }
-        // Without this, clearing the alarm would erase the only record of the cutover.
+    async fn reverse_roles(&self, state: State) -> Result<(), Error> {
+        // Clearing the alarm would erase the only record of the cutover.
         if !state.is_confirmed {
-            let record = Position {
-                from: self.target.identity().id.clone(),
-                revision: cursor.merged_until,
-                expected_at: cursor.revision + 1,
-                is_partial: cursor.revision == 0,
-                is_renumbered: cursor.is_renumbered,
-                cutover_at: Some(opposite.cutover_revision()),
-                phase: Phase::Switched,
-                at: self.source.identity().id.clone(),
-                ..self.next_position()
-            };
-            self.run.update(|run| run + 1);
-            self.source.commit(None, vec![record.store()]).await?;
+            let (source, target) = (&self.source.identity().name, &self.target.identity().name);
+            return Err(Error::Failed(format!(
+                "{source} has no record of the cutover that blocks {target}\n\
+                 if that cutover was interrupted, repeat it with --switch\n\
+                 otherwise, end the migration with --finish --force; to return to {target} later, \
+                 restore a snapshot of {source} there"
+            )));
         }
         // All of the target's leases predate the cutover, so they must end if the source's have.
         let leases = self.target.client_leases().await?.unwrap_or_default();

@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 
 use super::{
     AccountSync, Engine, WINDOW_MAX,
-    contract::{ANY_REVISION, Cluster, Error, Host, Operation},
+    contract::{Cluster, Error, Host, Operation},
     pairs::key_after,
-    position::{Cursor, Stored},
+    position::{Cursor, Position, Stored, checksum},
 };
 
 /// The size limit for a transaction that combines independent changes.
@@ -75,16 +75,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             let leases: BTreeSet<i64> = window.clone().flat_map(WriteStep::leases).collect();
             self.leases.ensure(&leases, true).await?;
             let mut predicted = cursor.clone();
-            // If clients write to the target, each of them would invalidate the rest of the window.
-            // The positions then assume such a write, so they hold at whichever revision they land.
-            let is_contended = self.has_merged.get() && cursor.is_renumbered && steps.len() > 1;
-            predicted.target_revision += i64::from(is_contended);
             let commits = window.map(|step| {
-                let (mut guard, mut operations) =
-                    (predicted.guard.clone(), step.operations.clone());
-                if is_contended && guard.mod_revision != 0 {
-                    guard.mod_revision = ANY_REVISION;
-                }
+                let (guard, mut operations) = (predicted.guard.clone(), step.operations.clone());
                 operations.push(predicted.advance(step.revision, self.next_position()));
                 let after = predicted.clone();
                 async move { (after, self.target.commit(Some(guard), operations).await) }
@@ -103,7 +95,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             }
             match failure {
                 None => self.window.update(|window| (window + 1).min(WINDOW_MAX)),
-                // It overtook an earlier transaction, or a client has taken that one's revision.
+                // It overtook an earlier transaction, or another writer has taken that one's revision.
                 Some(Ok(_)) if has_advanced => self.window.update(|window| window.div_ceil(2)),
                 Some(Ok(_)) => return Err(Error::Outdated),
                 Some(Err(Error::TooLarge | Error::TooManyOperations)) => {
@@ -163,6 +155,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             }
         }
         self.leases.ensure(&step.leases().collect(), true).await?;
+        if !is_in_step {
+            self.announce(cursor, &step.operations[0]).await?;
+        }
         let written = match lease {
             Some(id) => self.target.revoke(id).await.map(Some),
             None => self.commit_without_position(cursor, step).await,
@@ -212,19 +207,36 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
     }
 
-    /// Applies a step by itself. If even its condition does not fit, that is checked beforehand.
+    /// Stores a position that identifies the next write, which would otherwise look like a client's.
+    async fn announce(&self, cursor: &mut Cursor, operation: &Operation) -> Result<(), Error> {
+        let announced = Some(checksum(&operation.key, &operation.content));
+        let mut after = Cursor { is_renumbered: true, ..cursor.clone() };
+        let store = after.advance(cursor.revision, Position { announced, ..self.next_position() });
+        let written_at = self.target.commit(Some(cursor.guard.clone()), vec![store]).await?;
+        after.confirm(written_at.ok_or(Error::Outdated)?);
+        *cursor = after;
+        Ok(())
+    }
+
+    /// Applies a step by itself. If even its conditions do not fit, the position is checked beforehand.
     async fn commit_without_position(
         &self,
         cursor: &Cursor,
         step: &WriteStep,
     ) -> Result<Option<i64>, Error> {
-        let operations = step.operations.clone();
-        match self.target.commit(Some(cursor.guard.clone()), operations.clone()).await {
+        // The position stays the same, so only a condition on a key stops a late duplicate.
+        let mut operations = step.operations.clone();
+        let (first, revision) = self.target.get(operations[0].key.clone(), 0).await?;
+        if !cursor.is_renumbered && revision != cursor.target_revision {
+            return Ok(None);
+        }
+        operations[0].expected = Some(first.map_or(0, |entry| entry.mod_revision));
+        match self.target.commit(Some(cursor.guard.clone()), operations).await {
             Err(Error::TooLarge) => {}
             result => return result,
         }
         self.check_position(cursor).await?;
-        self.target.commit(None, operations).await
+        self.target.commit(None, step.operations.clone()).await
     }
 
     fn complete(&self, cursor: &Cursor, step: &WriteStep) {

@@ -1,20 +1,18 @@
 //! Keeps a restarted process from overwriting the writes of clients that have moved. The v2 API has
 //! no transactions, so the stored position can be older than the last change that was copied.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use callboard_client::{error::CommandError, v2::node::Response};
 
 use super::{Migration, count_keys, is_deletion, is_hidden, is_in_order, lineage};
 use crate::{
-    v2_cluster::{INDEX_CLEARED, V2Cluster, V2Error},
+    v2_cluster::{HISTORY_WAIT, INDEX_CLEARED, V2Cluster, V2Error},
     v2_tree::{NodeDifference, Tree, TreeNode},
 };
 
 /// The number of the target's changes that are read. Its current keys stand for the later ones.
 const TARGET_CHANGES_MAX: u64 = 2000;
-/// How long a change from the history may take before its absence is confirmed.
-const HISTORY_WAIT: Duration = Duration::from_millis(100);
 
 impl Migration<'_> {
     /// Returns the source's changes after `position`, if it still has them. Fails if copying them

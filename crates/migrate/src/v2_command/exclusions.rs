@@ -1,7 +1,10 @@
-//! Decides which keys `--reverse` keeps out of etcd's v2 store. Callboard's v2 API also shows v3
-//! keys, and etcd's v3 permissions would not protect their copies.
+//! Keeps keys that require a login out of a destination that requires none. For `--reverse`, that
+//! includes v3 keys: Callboard's v2 API shows them, and etcd's v3 permissions would not protect
+//! their copies.
 
 use std::collections::BTreeSet;
+
+use callboard_client::error::CommandError;
 
 use crate::{
     v2_cluster::{V2Cluster, V2Error},
@@ -29,7 +32,7 @@ impl<'a> Exclusions<'a> {
         let exclusions = Exclusions {
             v2_names: top_names(target_tree),
             v2_keys: keys(target_tree).cloned().collect(),
-            guests: GuestAccess::read(target, source).await?,
+            guests: GuestAccess::read(source, target).await?,
         };
         for path in keys(source_tree) {
             if !exclusions.contains(top_name(path)).await? {
@@ -51,6 +54,31 @@ impl<'a> Exclusions<'a> {
     pub async fn contains(&self, name: &str) -> Result<bool, V2Error> {
         Ok(!self.v2_names.contains(name) && self.guests.exposes(name).await?)
     }
+}
+
+/// Fails if the target has no authentication, and a key of the source requires a login.
+pub async fn check_target_is_protected(
+    source: &V2Cluster,
+    target: &V2Cluster,
+    hidden: &[String],
+) -> Result<(), CommandError> {
+    if target.auth_status().await == Some(true) {
+        return Ok(());
+    }
+    let guests = GuestAccess::read(source, target).await?;
+    for path in keys(&super::read_tree(source, hidden).await?) {
+        if guests.exposes(path).await? {
+            let (source, target) = (&source.name, &target.name);
+            return Err(CommandError::failure(format!(
+                "{path} requires a login in {source}, but authentication is disabled in {target}"
+            ))
+            .with_hint(
+                "add the user root there, run `callboard auth enable`, and log in to both clusters",
+            )
+            .with_hint("--allow-anonymous-access copies the keys anyway"));
+        }
+    }
+    Ok(())
 }
 
 fn keys(tree: &Tree) -> impl Iterator<Item = &String> {

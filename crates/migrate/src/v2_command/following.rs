@@ -228,12 +228,11 @@ impl Migration<'_> {
     /// directory in which such a client has keys.
     async fn applies_to_target(&self, change: &Response) -> Result<bool, V2Error> {
         let (node, is_expiry) = (&change.node, change.action == "expire");
-        if self.is_excluded(&node.key).await? {
+        if self.is_excluded(&node.key).await? || self.is_taken_by_v3_key(&node.key).await? {
             return Ok(false);
         }
         let is_rmdir = self.source_paths.borrow().is_rmdir(change);
-        let is_v3_key = self.is_v3_key(&node.key).await;
-        if !(is_expiry || is_rmdir || is_v3_key || is_in_order(node)) {
+        if !(is_expiry || is_rmdir || is_in_order(node)) {
             return Ok(true);
         }
         let found = match self.target.get(&node.key).await {
@@ -249,16 +248,12 @@ impl Migration<'_> {
             return Ok(is_unchanged && seconds_left(&found).is_some_and(|left| left <= LATE_TTL));
         }
         let is_foreign = !is_unchanged && found.value != node.value;
-        if is_v3_key && is_foreign {
-            self.warn_about_v3_key(&node.key);
-            return Ok(false);
-        }
         let is_taken = is_in_order(&found) && is_foreign;
         if is_taken {
-            self.context.note(format_args!(
-                "warning: clients of both clusters have written {}, so it is not copied",
-                node.key
-            ));
+            let path = &node.key;
+            let reason =
+                format!("clients of both clusters have written {path}, so it is not copied");
+            self.omit(path, reason)?;
         }
         Ok(!is_taken)
     }
@@ -373,8 +368,6 @@ impl Migration<'_> {
                 && node.value.is_none()
                 && expires_before(&target.nodes[path], node)
         };
-        // Later comparisons copy only what v2 clients have written.
-        let may_be_outdated = may_overwrite || self.compared.borrow().is_none();
         let (mut directories, mut files, mut kept_path) = (Vec::new(), Vec::new(), "");
         // In reverse order, a directory follows its contents.
         for (path, difference) in source.differences(&target).into_iter().rev() {
@@ -397,11 +390,9 @@ impl Migration<'_> {
                         || is_changed(path, node, difference)
                         || is_directory_refresh(path, node, difference) =>
                 {
-                    if may_be_outdated
-                        && difference == NodeDifference::Content
-                        && self.is_v3_key(path).await
+                    if difference == NodeDifference::Content
+                        && self.is_taken_by_v3_key(path).await?
                     {
-                        self.warn_about_v3_key(path);
                         continue;
                     }
                     let nodes = if node.value.is_some() { &mut files } else { &mut directories };
@@ -453,14 +444,14 @@ impl Migration<'_> {
         }
         if rise > RISE_MAX {
             self.keeps_index.set(false);
-            self.context.note(format_args!(
-                "warning: the index of {} is lower by {rise}, so clients that remember an index \
-                 would miss changes; before they switch, save a snapshot of the new cluster and \
-                 restore it with --bump-revision {} --mark-compacted",
+            let reason = format!(
+                "the index of {} is lower by {rise}, so clients that remember an index would miss \
+                 changes; before they switch, save a snapshot of the new cluster and restore it \
+                 with --bump-revision {} --mark-compacted",
                 self.target.name,
                 (rise + RISE_MAX).next_multiple_of(RISE_MAX),
-            ));
-            return Ok(());
+            );
+            return self.omit(MARKER, reason);
         }
         stream::iter(0..rise)
             .map(|_| self.store_position(position, false))
@@ -516,14 +507,13 @@ impl Migration<'_> {
                 if error.is(&[NOT_DIR, NOT_FILE])
                     && (self.is_reverse || self.keeps_extra_nodes) =>
             {
-                self.context.note(format_args!("warning: {path} is not copied: {error}"));
-                Ok(())
+                self.omit(path, format!("{path} is not copied: {error}"))
             }
             result => result.inspect(|()| self.copies.borrow_mut().add(path, node)),
         }
     }
 
-    /// Updates a directory's TTL, or warns if a healthy cluster fails to do so repeatedly. etcd 3.5
+    /// Updates a directory's TTL, or omits that if a healthy cluster fails repeatedly. etcd 3.5
     /// responds with an internal error, which has the same status as the lack of a leader.
     async fn update_etcd_directory(
         &self,
@@ -536,13 +526,13 @@ impl Migration<'_> {
                 result => return result.map(drop),
             }
         }
-        if self.warned_paths.borrow_mut().insert(path.to_owned()) {
-            self.context.note(format_args!(
-                "warning: {} cannot update the directory {path}, so it keeps its previous TTL there",
-                self.target.name
-            ));
-        }
-        Ok(())
+        let target = &self.target.name;
+        self.omit(
+            path,
+            format!(
+                "{target} cannot update the directory {path}, so it keeps its previous TTL there"
+            ),
+        )
     }
 }
 

@@ -6,6 +6,7 @@ mod copies;
 mod directories;
 mod exclusions;
 mod following;
+mod omissions;
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,18 +25,23 @@ use callboard_client::{
 };
 use tokio::{sync::Notify, time::timeout};
 
-use self::{copies::Copies, directories::SourcePaths, exclusions::Exclusions};
+use self::{
+    copies::Copies,
+    directories::SourcePaths,
+    exclusions::{Exclusions, check_target_is_protected},
+};
 use crate::{
     args::OldClusterArgs,
     cluster::V3Cluster,
     connection::{self, for_old_cluster},
     engine::{
+        contract::Error,
         phase::{State, unproven_copy},
         position::{Phase, Stored},
     },
     remote::Remote,
     v2_cluster::{KEY_NOT_FOUND, MARKER, NOT_DIR, V2Cluster, V2Error},
-    v2_store::{V2Store, hidden_paths, top_name, top_names},
+    v2_store::{V2Store, hidden_paths, key_names, top_name, top_names},
     v2_tree::{NodeDifference, Tree},
     verification::Verification,
 };
@@ -68,6 +74,15 @@ pub struct MigrateV2Args {
     /// Delete or replace existing keys in the destination
     #[arg(long, conflicts_with = "verify")]
     overwrite: bool,
+    /// Continue with a warning if a key, a TTL or the index cannot be copied
+    #[arg(long, conflicts_with = "verify")]
+    allow_incomplete: bool,
+    /// Copy keys that require a login even though the new cluster requires none
+    #[arg(long, conflicts_with = "verify")]
+    allow_anonymous_access: bool,
+    /// Verify without comparing the passwords of v2 users, which etcd does not expose
+    #[arg(long, requires = "verify")]
+    ignore_v2_passwords: bool,
 }
 
 /// A migration in one direction.
@@ -80,14 +95,16 @@ struct Migration<'a> {
     named: &'a [String],
     /// The hidden nodes that are named, or that were found in the new cluster.
     hidden: RefCell<Vec<String>>,
-    /// The source's v3 API, if it lists the hidden nodes.
-    hidden_lister: Option<&'a V3Cluster<'a>>,
+    /// The new cluster's v3 API, if it is available.
+    new_v3: Option<&'a V3Cluster<'a>>,
     /// Whether the previous process has copied the hidden nodes. One that the target lacks
     /// has then been deleted by a client.
     has_copied_hidden: Cell<bool>,
     source_paths: RefCell<SourcePaths>,
     copies: RefCell<Copies>,
     exclusions: Exclusions<'a>,
+    /// Whether data that cannot be copied causes only a warning.
+    allows_incomplete: bool,
     /// The paths that the user has been warned about.
     warned_paths: RefCell<BTreeSet<String>>,
     /// The source's v3 revision when `migrate` switched clients to it, if they still use it, or 0.
@@ -106,8 +123,7 @@ struct Migration<'a> {
     stop: Notify,
     /// The number of nodes that differ, but may have been written by clients of the target.
     kept_nodes: Cell<usize>,
-    /// Whether nodes that only the target has may be copies of the source's v3 keys. `migrate`
-    /// would delete those in the source too.
+    /// Whether nodes that only the target has may be copies of the source's v3 keys.
     keeps_extra_nodes: bool,
     /// The source's v3 store, if it is separate from the v2 store.
     source_v3: Option<&'a V3Cluster<'a>>,
@@ -137,6 +153,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
             new: &new_v3,
             v2_store: V2Store::new(&old_v3, &new_v3, Some(&args.hidden)),
             leaves_v2_keys: false,
+            ignores_v2_passwords: args.ignore_v2_passwords,
             enables_auth: false,
         };
         return verification.run(context).await;
@@ -145,7 +162,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     let (source, target) = if args.reverse { (&new, &old) } else { (&old, &new) };
     // Replication itself needs only the v2 API.
     let hidden = if connected.is_ok() {
-        hidden_paths(&new_v3, &args.hidden).await
+        hidden_paths(&key_names(&new_v3).await, &args.hidden)
     } else {
         args.hidden.clone()
     };
@@ -167,6 +184,9 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
             old.name, new.name
         ));
     }
+    if keeps_extra_nodes && state.is_new_active != Some(true) {
+        context.note("move the v2 clients only after the cutover with `migrate --switch`");
+    }
     let mut cutover = 0;
     if state.is_new_active == Some(args.reverse) {
         let source = Remote::new(if args.reverse { &new_v3 } else { &old_v3 });
@@ -176,6 +196,8 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     if args.reverse && !old_v3.is_callboard {
         let trees = (read_tree(&new, &hidden).await?, read_tree(&old, &hidden).await?);
         exclusions = Exclusions::read((&new, &trees.0), (&old, &trees.1)).await?;
+    } else if !args.allow_anonymous_access {
+        check_target_is_protected(source, target, &hidden).await?;
     }
     let migration = Migration {
         context,
@@ -184,11 +206,12 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         is_reverse: args.reverse,
         named: &args.hidden,
         hidden: RefCell::new(hidden),
-        hidden_lister: (args.reverse && connected.is_ok()).then_some(&new_v3),
+        new_v3: connected.is_ok().then_some(&new_v3),
         has_copied_hidden: Cell::new(false),
         source_paths: RefCell::default(),
         copies: RefCell::default(),
         exclusions,
+        allows_incomplete: args.allow_incomplete,
         warned_paths: RefCell::default(),
         cutover,
         keeps_index: Cell::new(true),
@@ -283,7 +306,11 @@ impl Migration<'_> {
                     "then `--reverse --overwrite` makes the old cluster match the new one",
                 ));
             }
-            _ => return Err(unproven_copy(&self.source.name, &self.target.name).into()),
+            _ => {
+                return Err(
+                    Error::Failed(unproven_copy(&self.source.name, &self.target.name)).into()
+                );
+            }
         };
         let mut backlog = Vec::new();
         if let Some(position) =
@@ -321,13 +348,15 @@ impl Migration<'_> {
     /// Reads the part of the source's tree that this migration copies.
     async fn read_source(&self) -> Result<Tree, V2Error> {
         let mut hidden = self.hidden.borrow().clone();
-        if let Some(v3) = self.hidden_lister {
+        if let Some(v3) = self.new_v3.filter(|_| self.is_reverse) {
             // A deleted node stays listed until a comparison has deleted its copy.
             if let Some(compared) = &*self.compared.borrow() {
                 hidden
                     .retain(|path| self.named.contains(path) || compared.nodes.contains_key(path));
             }
-            hidden = hidden_paths(v3, &hidden).await;
+            let names = key_names(v3).await;
+            self.check_nested_keys(&names).await?;
+            hidden = hidden_paths(&names, &hidden);
             self.hidden.borrow_mut().clone_from(&hidden);
         }
         let mut source = read_tree(self.source, &hidden).await?;
@@ -369,37 +398,6 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Whether a path is kept out of etcd's v2 store. Warns once for each top-level name.
-    async fn is_excluded(&self, path: &str) -> Result<bool, V2Error> {
-        let name = top_name(path);
-        if !self.exclusions.contains(name).await? {
-            return Ok(false);
-        }
-        if self.warned_paths.borrow_mut().insert(name.to_owned()) {
-            self.context.note(format_args!(
-                "warning: {name} is not copied, because it requires a login, but anyone could read \
-                 it in etcd's v2 store; if v2 clients need it, enable etcd's v2 authentication, \
-                 revoke its role guest's access, and restart this command as root with --overwrite"
-            ));
-        }
-        Ok(true)
-    }
-
-    /// Whether a v3 client has written a key since a rollback. The v2 store may then have an outdated
-    /// copy from `--reverse`. Any other v3 key at the path of a v2 key may be a copy by `migrate`.
-    async fn is_v3_key(&self, path: &str) -> bool {
-        let Some(v3) = self.source_v3.filter(|_| self.cutover > 0) else { return false };
-        let key = Bytes::from(path.to_owned());
-        let found = v3.call(RangeRequest { key, keys_only: true, ..RangeRequest::default() }).await;
-        found.is_ok_and(|found| found.kvs.iter().any(|key| key.mod_revision > self.cutover))
-    }
-
-    fn warn_about_v3_key(&self, path: &str) {
-        self.context.note(format_args!(
-            "warning: {path} differs between etcd's v2 and v3 stores, so the v3 key is kept"
-        ));
-    }
-
     /// Reads the part of the target's tree that this migration may change.
     async fn read_target(&self, source: &Tree) -> Result<Tree, V2Error> {
         let hidden = self.hidden.borrow().clone();
@@ -411,8 +409,7 @@ impl Migration<'_> {
         Ok(target)
     }
 
-    /// Deletes a node at the target, except for the source's v3 keys below it. `migrate` would
-    /// delete those in the source too.
+    /// Deletes a node at the target, except for the source's v3 keys below it.
     async fn delete(&self, path: &str) -> Result<(), V2Error> {
         let mut paths = vec![path.to_owned()];
         let (first, end) = (format!("{path}/"), format!("{path}0"));

@@ -105,20 +105,16 @@ fn cluster_migrates_with_leases_and_users_and_rolls_back() {
     put(&new, "/app/2", "written after the switch");
     let migration = start_migration(&from, &new, &["--reverse"]);
     expect(&old, &["get", "/app/2"], "written after");
-    // A client that still uses the old cluster.
-    put(&old, "straggler", "1");
-    expect(&new, &["get", "straggler"], "1");
-    put(&new, "straggler", "2");
-    expect(&old, &["get", "straggler"], "2");
 
     let switched = run(&new, &["migrate", "--from", &from, "--reverse", "--switch"]);
     assert_eq!(switched.status, 0, "{}", switched.stderr);
     drop(migration);
     assert_eq!(run(&new, &["put", "late", "1"]).status, 1);
     put(&old, "back", "1");
+    assert_eq!(run(&new, &["alarm", "disarm"]).status, 0);
     let _migration = start_migration(&from, &new, &[]);
     expect(&new, &["get", "back"], "1");
-    expect(&new, &verify, "equal: 203 keys");
+    expect(&new, &verify, "equal: 202 keys");
 }
 
 #[test]

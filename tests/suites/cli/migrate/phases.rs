@@ -98,12 +98,13 @@ fn lease_lives_in_both_clusters_until_its_client_stops() {
 }
 
 #[test]
-fn leases_that_no_client_renews_need_no_running_process() {
+fn leases_that_no_client_renews_need_a_running_process_or_a_flag() {
     let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok(&format!("put event 1 --lease={}", grant(&old, 3600)));
     old.ok(&format!("put stopped 1 --lease={}", grant(&old, 20)));
-    clusters.migrate("--switch").exits(0, &["must move within 3600 seconds"]);
+    clusters.migrate("--switch").exits(1, &["may be in use", "--allow-lease-expiry"]);
+    clusters.migrate("--switch --allow-lease-expiry").exits(0, &[]);
     assert_eq!(new.ok("get event --print-value-only"), "1\n");
 }
 
@@ -144,7 +145,12 @@ fn guest_role_of_etcd_gives_no_anonymous_access() {
         old.ok(line);
     }
     enable_auth(&old);
-    let switch = clusters.migrate("--switch --enable-auth --from-user=root:pw");
+    new.ok("role add guest");
+    new.ok("role grant-permission guest read /app --prefix");
+    let switch = "--switch --enable-auth --from-user=root:pw";
+    clusters.migrate(switch).exits(1, &["the role guest gives", "--allow-anonymous-access"]);
+    new.ok("role delete guest");
+    let switch = clusters.migrate(switch);
     switch.exits(0, &["skips the permission checks"]);
     let mut anonymous = Client::new(clusters.server.endpoint().parse().unwrap());
     assert_eq!(anonymous.get("/v2/keys/app/key").unwrap().status(), 401);
@@ -242,7 +248,7 @@ fn emptying_the_inactive_cluster_does_not_empty_the_active_one() {
     clusters.migrate("--switch").exits(0, &[]);
     let service = clusters.migrate("--reverse").in_sync();
     old.ok("del a --from-key");
-    service.exits(1, &["all keys were deleted"]);
+    service.exits(1, &["a client has changed"]);
     old.ok(&format!("compact {}", old.revision()));
     clusters.migrate("--reverse").exits(1, &["--overwrite"]);
     let _service = clusters.migrate("--reverse --overwrite");
@@ -280,13 +286,11 @@ fn restarts_of_the_destination_renew_no_lease_at_the_source() {
 }
 
 #[test]
-fn one_way_migration_never_writes_to_the_active_cluster() {
+fn migration_never_writes_to_the_active_cluster() {
     let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     old.ok("put a 1");
-    for (active, inactive, options) in
-        [(&old, &new, "--one-way"), (&new, &old, "--one-way --reverse")]
-    {
+    for (active, inactive, options) in [(&old, &new, ""), (&new, &old, "--one-way --reverse")] {
         let revision = active.revision();
         let service = clusters.migrate(options).in_sync();
         inactive.ok("put a trial");

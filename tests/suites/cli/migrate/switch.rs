@@ -1,10 +1,6 @@
 //! `--switch`: revisions, interruptions, and the report of which cluster accepts writes.
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
-    time::Duration,
-};
+use std::{thread, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rustix::process::Signal;
@@ -97,41 +93,37 @@ fn revision_of_etcd_is_raised_unless_the_gap_is_too_large() {
     assert!(new.accepts_writes(""));
 }
 
-/// Puts numbered keys with `prefix` until `is_done` is set. Returns the acknowledged keys.
-fn write_until(is_done: &AtomicBool, endpoint: String, prefix: &str) -> Vec<String> {
+/// Puts numbered keys with `prefix` until the cluster rejects one. Returns the acknowledged keys.
+fn write_until_blocked(endpoint: String, prefix: &str) -> Vec<String> {
     let mut client = Client::new(endpoint.parse().unwrap());
     let deadline = Deadline::after(Duration::from_secs(90)); // in case the test fails
-    // Keys that are merged this fast lose their order, which only counts within a directory.
     let keys = (0..).map(|number| format!("{prefix}{number}/key"));
-    let keys = keys.take_while(|_| !is_done.load(Ordering::SeqCst) && deadline.left().is_some());
+    let keys = keys.take_while(|_| deadline.left().is_some());
     let put = |key: &String| {
         pause();
         let body = format!(r#"{{"key":"{}"}}"#, BASE64_STANDARD.encode(key));
         client.send(&Request::new("POST", "/v3/kv/put").body(body)).unwrap().status() == 200
     };
-    keys.filter(put).collect()
+    keys.take_while(put).collect()
 }
 
 #[test]
-fn no_write_is_lost_while_clients_use_both_clusters() {
+fn no_write_is_lost_in_a_cutover_and_a_rollback_under_load() {
     let clusters = Clusters::start();
     let (old, new) = (clusters.old(), clusters.new_side());
     let _migration = clusters.migrate("").in_sync();
-    let is_done = AtomicBool::new(false);
     let keys = thread::scope(|scope| {
         let (etcd, server) = (clusters.etcd.endpoint(), clusters.server.endpoint());
-        let writers = [
-            scope.spawn(|| write_until(&is_done, etcd, "old/")),
-            scope.spawn(|| write_until(&is_done, server, "new/")),
-        ];
-        old.wait_for("get new/50/key", "new/50");
+        let old_writer = scope.spawn(|| write_until_blocked(etcd, "old/"));
+        new.wait_for("get old/50/key", "old/50");
         clusters.migrate("--switch").exits(0, &[]);
+        let new_writer = scope.spawn(|| write_until_blocked(server, "new/"));
+        let old_keys = old_writer.join().unwrap();
         new.ok("put switched 1");
         let _reverse = clusters.migrate("--reverse");
         old.wait_for("get switched", "1");
         clusters.migrate("--reverse --switch").exits(0, &[]);
-        is_done.store(true, Ordering::SeqCst);
-        writers.map(|writer| writer.join().unwrap()).concat()
+        [old_keys, new_writer.join().unwrap()].concat()
     });
     let stored = old.ok("get a --from-key --keys-only");
     let lost: Vec<_> = keys.iter().filter(|key| !stored.contains(&format!("{key}\n"))).collect();

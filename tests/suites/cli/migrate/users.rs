@@ -30,16 +30,22 @@ fn can_log_in(side: &Side<'_>, login: &str) -> bool {
 }
 
 #[test]
-fn cutover_does_not_switch_authentication_off() {
+fn keys_that_require_a_login_are_not_copied_to_an_open_cluster() {
     let clusters = Clusters::start();
     add_users(&clusters.old());
     clusters.old().ok("auth enable");
-    let switch = clusters.migrate("--switch --from-user=root:old");
+    for (options, remedy) in [("", "auth enable"), ("--switch", "--enable-auth")] {
+        let migration = clusters.migrate(&format!("--from-user=root:old {options}"));
+        migration.exits(1, &["require a login", remedy, "--allow-anonymous-access"]);
+        assert_eq!(clusters.new_side().ok("get a"), "");
+    }
+    let accepted = "--from-user=root:old --allow-anonymous-access";
+    let service = clusters.migrate(accepted).in_sync();
+    let switch = clusters.migrate(&format!("{accepted} --switch"));
     switch.exits(1, &["enabled only in the old cluster", "--enable-auth"]);
-    let service = clusters.migrate("--from-user=root:old").in_sync();
     let repeated = clusters.migrate("--switch --enable-auth --from-user=root:old");
     repeated.exits(0, &["authentication is now enabled"]);
-    service.exits(0, &["authentication is disabled in"]);
+    service.exits(0, &[]);
     assert!(can_log_in(&clusters.new_side(), "ann:old"));
 }
 
@@ -139,6 +145,8 @@ fn users_that_were_deleted_in_etcd_are_deleted_in_the_new_cluster() {
     new.ok("user add local:new");
     clusters.migrate("--switch --keep-extra").exits(0, &["deleted the user ann"]);
     assert_eq!(new.ok("user list"), "local\n");
+    // The password would matter as soon as authentication is enabled.
+    clusters.migrate("--reverse --switch").exits(1, &["cannot copy the new", "--passwords"]);
 }
 
 #[test]

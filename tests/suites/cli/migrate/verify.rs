@@ -107,7 +107,7 @@ fn uncopied_changes_users_and_authentication_are_differences() {
 }
 
 #[test]
-fn permissions_of_v2_roles_are_compared() {
+fn v2_permissions_are_compared_and_v2_passwords_need_a_flag() {
     let clusters = start_with_v2();
     let send = |endpoint: String, field: &str, pattern: &str| {
         let body = format!(r#"{{"role":"app","{field}":{{"kv":{{"read":["{pattern}"]}}}}}}"#);
@@ -120,6 +120,16 @@ fn permissions_of_v2_roles_are_compared() {
     check(&clusters, 0, &[]);
     send(clusters.server.endpoint(), "grant", "/other/*");
     check(&clusters, 1, &["v2 role app: different permissions"]);
+
+    send(clusters.etcd.endpoint(), "grant", "/other/*");
+    for (server, password) in [(&clusters.etcd, "changed"), (&clusters.server, "earlier")] {
+        let body = format!(r#"{{"user":"ann","password":"{password}"}}"#);
+        let request = Request::new("PUT", "/v2/auth/users/ann").body(body);
+        assert_eq!(server.client().send(&request).unwrap().status(), 201);
+    }
+    check(&clusters, 1, &["the passwords of the v2 users ann", "--ignore-v2-passwords"]);
+    let from = clusters.etcd.endpoint();
+    clusters.new_side().ok(&format!("migrate-v2 --verify --ignore-v2-passwords --from={from}"));
 }
 
 /// Returns the option that reaches etcd through a proxy, which never forwards requests for `path`.
@@ -185,9 +195,10 @@ fn rollback_fails_without_new_v2_keys() {
     let [mut old, mut new] = switch_both_stores(&clusters);
     clusters.new_side().ok("put /v3/new 1");
     new.put("/v2/new", &[("value", "1")]).unwrap();
-    let log = clusters.migrate("--reverse --switch").exits(1, &["v2 store: /v2/new: created"]);
-    assert!(!log.contains("v2 store: /v3"), "{log}");
+    let differences = ["v2 store: /v2/new: created", "v2 store: lacks /v3,", "--leave-v2-keys"];
+    clusters.migrate("--reverse --switch").exits(1, &differences);
     old.put("/v2/new", &[("value", "1")]).unwrap();
+    old.put("/v3/new", &[("value", "1")]).unwrap();
     clusters.migrate("--reverse --switch").exits(0, &[]);
     clusters.migrate("--finish").exits(0, &["is finished"]);
 }
@@ -202,8 +213,6 @@ fn both_migrations_can_run_together() {
     let _migration = clusters.migrate("").in_sync();
     let _copying = new.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
     new.wait_for("get /app/v2", "copied");
-    new.ok("put later merged");
-    old.wait_for("get later", "merged");
     v2.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
     v2.put("/last", &[("value", "copied")]).unwrap();
     new.wait_for("get /last", "copied");
@@ -222,11 +231,22 @@ fn a_copy_of_a_deleted_v2_key_does_not_become_a_v3_key() {
     v2.put("/app/brief", &[("value", "copied")]).unwrap();
     let copying = new.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
     new.wait_for("get /app/brief", "copied");
-    new.wait_for("get / --prefix", "_callboard");
     drop(copying);
+    // `migrate-v2` stores its position only after a while.
+    new.ok("del /_callboard_migration");
     v2.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
     clusters.migrate("--switch").exits(0, &[]);
     assert_eq!(old.ok("get /app/ --prefix") + &new.ok("get /app/ --prefix"), "");
+}
+
+#[test]
+fn v2_client_that_moves_before_the_cutover_stops_the_migration() {
+    let clusters = start_with_v2();
+    clusters.etcd.client().put("/v2/key", &[("value", "1")]).unwrap();
+    let migration = clusters.migrate("").in_sync();
+    clusters.server.client().put("/v2/early", &[("value", "1")]).unwrap();
+    migration.exits(1, &["changed /v2/early", "move v2 clients only after the cutover"]);
+    assert_eq!(clusters.old().ok("get /v2/early"), "");
 }
 
 #[test]

@@ -14,6 +14,15 @@ fn v3(server: &Server, lines: &[&str]) {
     }
 }
 
+/// Checks that `migrate-v2` with these options fails for `reason`, and names `--allow-incomplete`.
+#[track_caller]
+fn assert_incomplete(old: &Server, new: &Server, options: &str, reason: &str) {
+    let line = format!("migrate-v2 --from={} {options}", old.endpoint());
+    let output = run(new, &line.split(' ').collect::<Vec<_>>());
+    let is_explained = [reason, "--allow-incomplete"].iter().all(|it| output.stderr.contains(it));
+    assert!(output.status == 1 && is_explained, "{output:?}");
+}
+
 /// Returns etcd and Callboard after a cutover with the v2 key `/v2/key` and two v3 keys.
 fn switch_both_stores() -> (Server, Server) {
     let (old, new) = (etcd::start(&["--enable-v2=true"]), Server::start(&["--bcrypt-cost=4"]));
@@ -27,9 +36,13 @@ fn switch_both_stores() -> (Server, Server) {
 #[test]
 fn reverse_copies_new_hidden_keys_and_directories_from_before_the_cutover() {
     let (old, new) = switch_both_stores();
-    let _migration = start(&old.endpoint(), &new, &["--reverse", "--overwrite"]);
+    let mut migration = start(&old.endpoint(), &new, &["--reverse", "--overwrite"]);
     expect(&old, "get /v2/v3", "1\n");
-    v3(&new, &["put /v3/new 1", "put /new/a 1", "put /new/a/nested 1", "put /_h/key 1"]);
+    v3(&new, &["put /v3/new 1", "put /new/a 1", "put /new/a/nested 1"]);
+    assert_eq!(migration.wait_exit().code(), Some(1));
+    assert_incomplete(&old, &new, "--reverse", "/new/a/nested is not copied");
+    let _migration = start(&old.endpoint(), &new, &["--reverse", "--allow-incomplete"]);
+    v3(&new, &["put /_h/key 1"]);
     expect(&old, "get /_h/key", "1\n");
     assert_eq!(v2(&old, "ls --sort").stdout, "/new\n/v2\n/v3\n");
     v2(&new, "rm --recursive /_h");
@@ -55,9 +68,11 @@ fn reverse_deletes_the_keys_of_a_range_but_not_those_of_etcd_clients() {
 fn reverse_does_not_publish_keys_that_require_a_login() {
     let (old, new) = switch_both_stores();
     v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
-    let reverse = || start(&old.endpoint(), &new, &["--reverse", "--overwrite", "--user=root:pw"]);
+    let options = ["--reverse", "--overwrite", "--allow-incomplete", "--user=root:pw"];
+    let reverse = || start(&old.endpoint(), &new, &options);
     assert_eq!(reverse().wait_exit().code(), Some(1));
     v3(&new, &["--user=root:pw del /v2/v3"]);
+    assert_incomplete(&old, &new, "--reverse --user=root:pw", "/v3 is not copied");
     let _migration = reverse();
     for value in ["2", "3"] {
         v3(
@@ -69,16 +84,23 @@ fn reverse_does_not_publish_keys_that_require_a_login() {
     assert_eq!(v2(&old, "ls --sort --recursive").stdout, "/v2\n/v2/key\n");
     let from = format!("--from={}", old.endpoint());
     let output = run(&new, &["--user=root:pw", "migrate", &from, "--reverse", "--switch"]);
-    assert!(output.stderr.contains("public in etcd's v2 store: /secret, /v3"), "{output:?}");
-    assert!(!output.stderr.contains("possibly by a v2 client"), "{output:?}");
+    assert!(output.status == 1 && output.stderr.contains("require a login"), "{output:?}");
 }
 
 #[test]
-fn late_v2_write_replaces_a_key_that_is_in_both_stores() {
+fn v2_key_does_not_replace_the_v3_key_with_the_same_path() {
     let (old, new) = switch_both_stores();
     v2(&old, "set /v2/v3 late");
-    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
-    expect(&new, "get /v2/v3", "late\n");
+    assert_incomplete(&old, &new, "--overwrite", "a key with the same path");
+    assert_eq!(v2(&new, "get /v2/v3").stdout, "1\n");
+
+    // The copies that `migrate --reverse` makes in the v3 store are no conflict.
+    v2(&old, "rm /v2/v3");
+    v3(&old, &["alarm disarm", "put /v2/key 1"]);
+    v2(&old, "set /v2/key late");
+    let _migration = start(&old.endpoint(), &new, &["--overwrite", "--allow-incomplete"]);
+    expect(&new, "get /v2/key", "late\n");
+    assert_eq!(v2(&new, "get /v2/v3").stdout, "1\n");
 }
 
 #[test]
@@ -91,7 +113,7 @@ fn v3_writes_since_a_rollback_are_not_replaced_by_v2_keys() {
     for line in ["set /both v2", "set /dir v2", "set /last 1"] {
         v2(&old, line);
     }
-    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
+    let _migration = start(&old.endpoint(), &new, &["--overwrite", "--allow-incomplete"]);
     expect(&new, "get /last", "1\n");
     v2(&old, "rm /both");
     v2(&old, "set /last 2");
@@ -137,14 +159,27 @@ fn enable_v2_auth(server: &Server, public: &[&str]) {
 }
 
 #[test]
+fn keys_that_require_a_login_are_not_copied_to_an_open_cluster() {
+    let (old, new) = (etcd::start(&["--enable-v2=true"]), Server::start(&[]));
+    v2(&old, "set /private/a 1");
+    enable_v2_auth(&old, &["/public/*"]);
+    let output = run(&new, &["migrate-v2", "--from", &old.endpoint(), "--from-user=root:pw"]);
+    assert!(output.status == 1 && output.stderr.contains("requires a login"), "{output:?}");
+    assert_eq!(v2(&new, "ls").stdout, "");
+    let _migration =
+        start(&old.endpoint(), &new, &["--from-user=root:pw", "--allow-anonymous-access"]);
+    expect(&new, "get /private/a", "1\n");
+}
+
+#[test]
 fn reverse_without_root_skips_only_directories_that_would_become_public() {
     let old = etcd::start(&["--enable-v2=true"]);
     let new = Server::start(&["--bcrypt-cost=4"]);
     v3(&new, &["put /exposed/a 1", "put /private/a 1", "put /public/a 1"]);
     enable_v2_auth(&old, &["/exposed*", "/public/*"]);
     enable_v2_auth(&new, &["/public/*"]);
-    let options = ["--reverse", "--overwrite", "--user=app:pw", "--from-user=app:pw"];
-    let _migration = start(&old.endpoint(), &new, &options);
+    let options = "--reverse --overwrite --allow-incomplete --user=app:pw --from-user=app:pw";
+    let _migration = start(&old.endpoint(), &new, &options.split(' ').collect::<Vec<_>>());
     expect(&old, "get /public/a", "1\n");
     v3(&new, &["--user=app:pw put /exposed-later/a 1", "--user=app:pw put /later/a 1"]);
     expect(&old, "-u app:pw ls --sort", "/later\n/private\n/public\n");
@@ -155,7 +190,8 @@ fn reverse_stops_at_a_new_protected_key_in_a_shared_directory() {
     let (old, new) = switch_both_stores();
     v3(&new, &["del /v2/v3", "put /v2/key 2"]);
     v3(&new, &["user add root:pw", "role add root", "user grant-role root root", "auth enable"]);
-    let reverse = || start(&old.endpoint(), &new, &["--reverse", "--overwrite", "--user=root:pw"]);
+    let options = ["--reverse", "--overwrite", "--allow-incomplete", "--user=root:pw"];
+    let reverse = || start(&old.endpoint(), &new, &options);
     let mut migration = reverse();
     expect(&old, "get /v2/key", "2\n");
     v3(&new, &["--user=root:pw put /v2/secret 1"]);

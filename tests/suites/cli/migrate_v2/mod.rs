@@ -375,9 +375,11 @@ fn restart_copies_a_deletion_whose_index_a_client_has_taken() {
 
 #[test]
 fn expiry_and_in_order_keys_spare_the_keys_of_moved_clients() {
-    let (old, new, _migration) = start_with_matching_indexes();
+    let (old, new, mut migration) = start_with_matching_indexes();
     v2(&new, "mk --in-order /queue moved");
     v2(&old, "mk --in-order /queue old");
+    assert_eq!(migration.wait_exit().code(), Some(1));
+    let _migration = start(&old.endpoint(), &new, &["--allow-incomplete"]);
     let job = v2(&old, "ls /queue").stdout;
     for line in [&format!("rm {}", job.trim_end())[..], "set --ttl 4 /ttl 1", "set /b 2"] {
         v2(&old, line);

@@ -15,10 +15,6 @@ use crate::engine::{
     position::is_own_key,
 };
 
-fn one_way(options: Options) -> Options {
-    Options { is_one_way: true, ..options }
-}
-
 /// Returns a world with a stored position, before or after the cutover.
 fn replicated(is_switched: bool) -> World {
     let mut world = quiet(false);
@@ -45,23 +41,23 @@ fn range_deletion_is_not_copied_back() {
             .model(1 - active)
             .apply(&["app/1", "app/2"].map(|key| Operation::set(key.into(), None)));
         world.model(1 - active).compact(if is_compacted { i64::MAX } else { 0 });
-        assert!(world.finish(&process).contains("keys were deleted"));
+        assert!(world.finish(&process).contains("a client has changed"));
         world.check_keys(active);
         assert_eq!(world.run(Options { may_overwrite: true, ..world.switch() }), "");
     }
 }
 
 #[test]
-fn one_way_stops_at_a_write_to_the_inactive_cluster() {
+fn replication_stops_at_a_write_to_the_inactive_cluster() {
     for is_switched in [false, true] {
         for write in [set("a", "trial", 0), set("x", "", 0), Operation::set("a".into(), None)] {
             let mut world = replicated(is_switched);
             let (active, revision) = (world.active, world.model(world.active).revision());
-            let process = world.start(one_way(world.replicate()));
+            let process = world.start(world.replicate());
             world.run_for(2000);
             world.model(1 - active).apply(&[write]);
             assert!(world.finish(&process).contains("a client has changed"));
-            let switch = one_way(world.switch());
+            let switch = world.switch();
             assert!(world.run(switch).contains("a client has changed"));
             assert_eq!(world.run(Options { may_overwrite: true, ..switch }), "");
             assert_eq!(world.model(active).revision(), revision);
@@ -70,18 +66,17 @@ fn one_way_stops_at_a_write_to_the_inactive_cluster() {
 }
 
 #[test]
-fn one_way_restarts_and_switches_under_load_without_writing_to_the_source() {
+fn migration_restarts_and_switches_under_load_without_writing_to_the_source() {
     for seed in seeds(7).chain([19]) {
         let mut world = prepare(seed);
-        world.has_large_changes = false; // their copies can be taken for a client's writes
-        let forward = one_way(world.replicate());
+        let forward = world.replicate();
         for source in 0..2 {
             let own_keys = |world: &World| {
                 let mut keys = world.model(source).keys().clone();
                 keys.retain(|key, _| is_own_key(key));
                 keys
             };
-            let (before, options) = (own_keys(&world), one_way(world.replicate()));
+            let (before, options) = (own_keys(&world), world.replicate());
             let first = world.start(options);
             world.run_for(3000);
             first.fault.set(Some(Fault::Crash));
@@ -89,25 +84,14 @@ fn one_way_restarts_and_switches_under_load_without_writing_to_the_source() {
             let second = world.start(options);
             world.run_for(8000);
             assert!(world.run(options).contains("stop that process first"));
-            assert_eq!(world.run(one_way(world.switch())), "");
+            assert_eq!(world.run(world.switch()), "");
             assert_eq!(own_keys(&world), before);
             assert_eq!(world.finish(&second), "");
         }
         assert!(world.run(forward).contains("a rollback has blocked"));
         world.model(1).set_alarm(Access::Switched, false);
-        assert_eq!(world.run(one_way(world.switch())), "");
+        assert_eq!(world.run(world.switch()), "");
     }
-}
-
-#[test]
-fn rejection_of_a_supervised_process_is_not_forgotten() {
-    let mut world = quiet(true);
-    let forward = world.replicate();
-    assert_eq!(world.run(world.switch()), "");
-    assert!(world.run(forward).contains("clients have switched"));
-    assert_eq!(world.run(world.switch()), "");
-    world.run_for(700_000);
-    assert!(world.run(forward).contains("a rollback has blocked"));
 }
 
 #[test]
@@ -134,6 +118,36 @@ fn lock_of_a_client_that_has_returned_to_the_old_cluster_is_kept() {
         assert_eq!(world.model(0).content(b"lock/7").is_some(), has_returned);
         let exit = world.exits.get(&process.number).map(|it| it.1.contains("a client renews it"));
         assert_eq!(exit, has_returned.then_some(true));
+    }
+}
+
+#[test]
+fn reverse_that_runs_again_keeps_the_keys_of_returned_clients_at_any_ttl() {
+    for (ttl, has_returned) in [(2, true), (2, false), (600, true), (600, false)] {
+        let mut world = replicated(true);
+        world.model(1).grant(7, ttl, world.network.now.get()).unwrap();
+        world.model(1).apply(&[set("leased", "", 7)]);
+        let mut process = world.start(world.replicate());
+        for second in 0..40 {
+            match second {
+                2 => process.fault.set(Some(Fault::Crash)),
+                20 => {
+                    world.model(1).revoke(7);
+                    process = world.start(world.replicate());
+                }
+                _ => {}
+            }
+            let side = usize::from(second < 2 || !has_returned);
+            world.model(side).renew(7, world.network.now.get());
+            world.run_for(1000);
+        }
+        assert_eq!(world.model(0).content(b"leased").is_some(), has_returned);
+        if has_returned {
+            assert!(world.finish(&process).contains("a client renews it"));
+        }
+        if has_returned && ttl > 2 {
+            assert!(world.run(world.replicate()).contains("a client renews it"), "once more");
+        }
     }
 }
 

@@ -19,21 +19,48 @@ fn grant_long(world: &World, side: usize, id: i64) {
 
 #[test]
 fn lease_ends_at_the_target_once_its_keys_are_gone() {
-    for has_local_key in [false, true] {
-        let mut world = quiet(true);
-        grant_long(&world, 0, 7);
-        world.model(0).apply(&[set("x", "", 7)]);
+    let mut world = quiet(true);
+    grant_long(&world, 0, 7);
+    world.model(0).apply(&[set("x", "", 7)]);
+    world.start(world.replicate());
+    world.run_for(2000);
+    assert!(world.model(1).leases.contains_key(&7));
+    (0..600).for_each(|_| put(&mut world, 0, "backlog"));
+    world.model(0).revoke(7);
+    world.run_for(30_000);
+    assert!(!world.model(1).leases.contains_key(&7));
+    assert_eq!(world.run(world.switch()), "");
+}
+
+fn careful_switch(world: &World) -> Options {
+    Options { allows_lease_expiry: false, ..world.switch() }
+}
+
+#[test]
+fn lease_that_is_too_short_to_keep_alive_needs_a_flag_while_it_is_renewed() {
+    let mut world = quiet(true);
+    world.grant(1);
+    let message = world.run(careful_switch(&world));
+    assert!(message.contains("too short") && message.contains("--allow-lease-expiry"), "{message}");
+    assert!(!world.network.log.borrow().iter().any(|event| event.contains("Switching")));
+    world.end_lease(false);
+    assert_eq!(world.run(careful_switch(&world)), "");
+}
+
+#[test]
+fn cutover_without_a_running_process_misses_no_lease() {
+    // The client of the shorter lease renews it after more than half of its TTL.
+    for (ttl, expected) in [(20, "nothing would keep them alive"), (900, "--allow-lease-expiry")] {
+        let mut world = quiet(false);
+        world.network.has_stand_in.set(false);
+        world.model(0).grant(7, ttl, Duration::ZERO).unwrap();
+        let process = world.start(careful_switch(&world));
+        world.run_for(17_000);
+        world.model(0).renew(7, world.network.now.get());
+        assert!(world.finish(&process).contains(expected));
         world.start(world.replicate());
         world.run_for(2000);
-        assert!(world.model(1).leases.contains_key(&7));
-        (0..600).for_each(|_| put(&mut world, 0, "backlog"));
-        world.model(0).revoke(7);
-        if has_local_key {
-            world.put(1, &["local".to_owned()], 7);
-        }
-        world.run_for(30_000);
-        assert_eq!(world.model(1).leases.contains_key(&7), has_local_key);
-        assert_eq!(world.run(world.switch()), "");
+        assert_eq!(world.run(careful_switch(&world)), "");
     }
 }
 

@@ -21,26 +21,18 @@ use self::{
     network::{FAULTS, Fault},
     world::World,
 };
-use super::{
-    Options,
-    contract::{Access, REJECTION_LEASE},
-    position::POSITION_KEY,
-};
+use super::{Options, contract::Access, position::POSITION_KEY};
 
 /// The reasons for which a run may fail in these scenarios.
-const EXPECTED_FAILURES: [&str; 8] = [
+const EXPECTED_FAILURES: [&str; 7] = [
     "crashed",
     "interrupted",
     "; exiting",
     "did not complete within",
     "clients have switched",
-    "created in a different order",
     "unblocked by someone else",
     "was blocked by a cutover in the other direction",
 ];
-
-/// Seeds that have found a lost write, or an unexpected failure.
-const REGRESSION_SEEDS: [u64; 6] = [296, 331, 477, 959, 1446, 3794];
 
 fn seeds(count: u64) -> Range<u64> {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
@@ -50,13 +42,14 @@ fn seeds(count: u64) -> Range<u64> {
 
 #[test]
 fn random_faults_break_no_invariant() {
-    for seed in seeds(150).chain(REGRESSION_SEEDS) {
+    for seed in seeds(150) {
         let mut world = prepare(seed);
         let rarity = [0, 15, 40, 100][world.network.below(4) as usize];
-        for _ in 0..3 {
-            change_clusters(&mut world, rarity);
+        for round in 0..3 {
+            change_clusters(&mut world, rarity, round == 0 && seed % 2 == 0);
         }
         converge(&mut world);
+        check_no_false_alarm(&world);
     }
 }
 
@@ -72,6 +65,7 @@ fn a_fault_at_any_write_breaks_no_invariant() {
                     switch_over(&mut world);
                 }
                 converge(&mut world);
+                check_no_false_alarm(&world);
                 if world.network.writes.get() < number {
                     break;
                 }
@@ -100,16 +94,14 @@ fn prepare(seed: u64) -> World {
 }
 
 /// Replicates for a while, switches over, and leaves the former cluster alone for a while.
-fn change_clusters(world: &mut World, fault_rarity: u64) {
+fn change_clusters(world: &mut World, fault_rarity: u64, has_v2_store: bool) {
     let network = world.network.clone();
     network.fault_rarity.set(fault_rarity);
     world.compaction_rarity = if network.one_in(4) { 30 } else { 0 };
-    let has_stragglers = network.one_in(2);
     for _ in 0..network.below(3) {
-        let process = world.start(world.replicate());
-        // Without a position, writes at the target cannot be told from unrelated keys.
+        let process = world.start_replication();
         world.run_until(5000, |world| world.model(1).content(&POSITION_KEY).is_some());
-        world.has_stragglers = has_stragglers && world.model(1).content(&POSITION_KEY).is_some();
+        world.has_v2_copies = has_v2_store;
         world.run_for(network.below(4000));
         match network.below(8) {
             0 | 1 => process.fault.set(Some(Fault::Crash)),
@@ -121,7 +113,6 @@ fn change_clusters(world: &mut World, fault_rarity: u64) {
         world.run_for(network.below(5000));
     }
     switch_over(world);
-    world.has_stragglers = false;
     let former = 1 - world.active;
     world.run_for([0, 0, 500, 5000][network.below(4) as usize]);
     if network.one_in(4) {
@@ -156,10 +147,9 @@ fn switch_over(world: &mut World) {
         }
         if message.contains("--overwrite") {
             may_overwrite = true;
-            discard_target_writes(world, &message);
+            accept_overwrite(world, &message);
             continue;
         }
-        world.has_stragglers &= !message.contains("different order");
         assert!(EXPECTED_FAILURES.iter().any(|text| message.contains(text)), "{message}");
         world.run_for([0, 500, 5000][network.below(3) as usize]);
         let is_complete = world.model(source).is_marked;
@@ -168,14 +158,14 @@ fn switch_over(world: &mut World) {
             assert_ne!(world.run(options), "", "clients depend on the leases of the source");
         }
         if network.one_in(3) {
-            world.start(world.replicate());
+            world.start_replication();
             world.run_for(2000);
         }
     }
 }
 
-/// Accepts that `--overwrite` is needed, and forgets the writes that it may discard.
-fn discard_target_writes(world: &mut World, message: &str) {
+/// Checks that `--overwrite` is needed for a reason.
+fn accept_overwrite(world: &mut World, message: &str) {
     assert!(!message.contains("has lost changes"), "{message}");
     let log = world.network.log.borrow().join("\n");
     let is_snapshot_spoiled = message.contains("keys that differ") && log.contains("leases expire");
@@ -183,9 +173,14 @@ fn discard_target_writes(world: &mut World, message: &str) {
         log.contains("compaction at") || log.contains(": compact ") || is_snapshot_spoiled,
         "{message}"
     );
-    let prefix = format!("stays{}", 1 - world.active);
-    world.ledger.retain(|key, _| !key.starts_with(prefix.as_bytes()));
-    (world.has_stragglers, world.may_renumber) = (false, true);
+    world.may_renumber = true;
+}
+
+/// Checks that no process has taken a copy for a client's write, unless the evidence was compacted.
+fn check_no_false_alarm(world: &World) {
+    for (_, message) in world.exits.values() {
+        assert!(world.has_compacted || !message.contains("a client has changed"), "{message}");
+    }
 }
 
 /// Checks that replication alone makes the clusters the same once clients pause.
@@ -193,17 +188,12 @@ fn converge(world: &mut World) {
     world.network.fault_rarity.set(0);
     world.network.planned_fault.set(None);
     (world.has_clients, world.compaction_rarity) = (false, 0);
-    let process = world.start(world.replicate());
+    world.start_replication();
     let contents = |world: &World, side| {
         let model = world.model(side);
         model.entries().map(|it| (it.key.clone(), it.value.clone(), it.lease)).collect::<Vec<_>>()
     };
     world.run_for(1000);
-    if world.exits.get(&process.number).is_some_and(|it| it.1.contains("a rollback has blocked")) {
-        assert!(world.model(1).leases.contains_key(&REJECTION_LEASE), "no process was rejected");
-        world.model(1).set_alarm(Access::Switched, false); // as the message advises
-        world.start(world.replicate());
-    }
     world.run_until(30_000, |world| contents(world, 0) == contents(world, 1));
     assert_eq!(contents(world, 0), contents(world, 1));
     world.check_keys(world.active);

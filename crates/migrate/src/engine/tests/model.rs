@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use crate::engine::{
     contract::{
-        ANY_REVISION, Access, Change, Content, Entry, Error, FOLLOWER_LEASE, Lease, Operation,
-        Page, Revision, content_of,
+        Access, Change, Content, Entry, Error, FOLLOWER_LEASE, Lease, Operation, Page, Revision,
+        content_of,
     },
     pairs::NUL,
     position::is_own_key,
@@ -156,8 +156,7 @@ impl Model {
             |it: &Operation| it.expected.is_none_or(|at| stored(&it.key).mod_revision == at);
         let is_stored = |guard: &Entry| {
             let stored = stored(&guard.key);
-            [stored.mod_revision, ANY_REVISION].contains(&guard.mod_revision)
-                && stored.value == guard.value
+            stored.mod_revision == guard.mod_revision && stored.value == guard.value
         };
         if !guard.is_none_or(is_stored) || !operations.iter().all(is_met) {
             return Ok(None);

@@ -270,6 +270,10 @@ impl AccountSync for ProcessState {
         Ok(comparison)
     }
 
+    async fn has_v2_store(&self) -> bool {
+        !self.options.is_reverse
+    }
+
     async fn was_v2_key(&self, _: &[u8], _: &[u8]) -> Result<bool, Error> {
         Ok(false)
     }
@@ -357,6 +361,9 @@ impl Cluster for Connection<'_> {
         guard: Option<Entry>,
         operations: Vec<Operation>,
     ) -> Result<Option<i64>, Error> {
+        let is_probe = |it: &Operation| it.key.ends_with(b"/absent") && it.content.is_none();
+        let is_source = self.side == self.process.source();
+        assert!(!is_source || operations.iter().all(is_probe), "the source gets {operations:?}");
         // Otherwise, a late transaction could follow another one than it was meant to.
         for position in operations.iter().filter(|it| it.key == POSITION_KEY) {
             let is_new = self.process.positions.borrow_mut().insert(position.content.clone());

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{
     converge,
+    model::VALUE_BYTES_MAX,
     network::Fault,
     situations::{put, quiet, set},
     world::World,
@@ -29,47 +30,6 @@ fn at_every_moment(test: impl Fn(&mut World, u64)) {
 
 fn many_keys() -> Vec<String> {
     (0..super::model::OPERATIONS_MAX).map(|number| format!("many{number}")).collect()
-}
-
-#[test]
-fn merge_never_overwrites_a_later_write_at_the_source() {
-    at_every_moment(|world, delay| {
-        put(world, 1, "shared/key");
-        world.start(world.replicate());
-        world.run_for(delay);
-        put(world, 0, "shared/key");
-        converge(world);
-    });
-}
-
-#[test]
-fn paused_process_merges_nothing_outdated() {
-    for is_earlier_paused in [true, false] {
-        at_every_moment(|world, delay| {
-            let earlier = world.start(world.replicate());
-            if !is_earlier_paused {
-                put(world, 0, "f");
-                world.run_for(600);
-                earlier.is_paused.set(true);
-            }
-            put(world, 1, "x");
-            let paused =
-                if is_earlier_paused { earlier.clone() } else { world.start(world.replicate()) };
-            world.run_for(delay);
-            earlier.is_paused.set(false);
-            paused.is_paused.set(true);
-            world.delete(1, "x");
-            if is_earlier_paused {
-                // A cutover has a higher run even if the earlier one has stored none.
-                let later = world.start(world.switch());
-                world.run_until(3000, |world| world.model(0).access != Access::Accepted);
-                later.fault.set(Some(Fault::Signal));
-            }
-            world.run_for(2000);
-            paused.is_paused.set(false);
-            converge(world);
-        });
-    }
 }
 
 #[test]
@@ -160,19 +120,6 @@ fn revision_without_a_position_is_recognized_after_a_compaction() {
 }
 
 #[test]
-fn conflict_is_resolved_while_the_target_lags() {
-    at_every_moment(|world, delay| {
-        (0..60).for_each(|_| put(world, 0, "f"));
-        put(world, 0, "shared/key");
-        put(world, 1, "shared/key");
-        world.start(world.replicate());
-        world.run_for(delay);
-        put(world, 1, "shared/key");
-        converge(world);
-    });
-}
-
-#[test]
 fn lease_that_ends_at_a_former_source_lives_on() {
     at_every_moment(|world, delay| {
         _ = world.model(0).grant(7, 900, Duration::ZERO);
@@ -186,14 +133,14 @@ fn lease_that_ends_at_a_former_source_lives_on() {
 }
 
 #[test]
-fn busy_clients_at_the_target_do_not_starve_replication() {
+fn busy_v2_copies_do_not_starve_replication() {
     let mut world = quiet(true);
     put(&mut world, 0, "e");
     world.start(world.replicate());
     world.run_for(1000);
     (0..200).for_each(|_| put(&mut world, 0, "hot"));
     for _ in 0..1500 {
-        put(&mut world, 1, "stays");
+        put(&mut world, 1, "v2");
         world.run_for(10);
     }
     world.check_keys(1);
@@ -241,7 +188,7 @@ fn revisions_are_aligned_after_an_unnoticed_write_at_the_target() {
         let process = world.start(world.switch());
         let revision = world.model(1).revision();
         world.run_until(delay, |world| world.model(1).revision() > revision);
-        put(world, 1, "stays");
+        put(world, 1, "v2");
         world.run_until(1000, |world| world.model(1).content(b"f").is_some());
         process.fault.set(Some(Fault::Crash));
         assert_eq!(world.run(world.switch()), "");
@@ -249,55 +196,24 @@ fn revisions_are_aligned_after_an_unnoticed_write_at_the_target() {
 }
 
 #[test]
-fn later_run_takes_over_from_a_busy_process() {
-    let mut world = quiet(false);
-    let earlier = world.start(world.replicate());
-    world.run_for(1000);
-    let process = world.start(world.replicate());
-    for number in 0..1000 {
-        process.is_paused.set(number % 8 != 0); // it has the slower connection
-        put(&mut world, 0, &format!("k{}", number % 50));
-        world.run_for(5);
-    }
-    assert!(world.exits.get(&earlier.number).is_some_and(|exit| exit.1.contains("taken over")));
-}
-
-#[test]
-fn revision_without_a_position_is_recognized_behind_a_client_write() {
-    at_every_moment(|world, delay| {
-        world.put(0, &many_keys(), 0);
-        let process = world.start(world.replicate());
-        world.run_for(delay);
-        put(world, 1, "stays");
-        world.run_until(1000, |world| world.model(1).content(b"many0").is_some());
-        process.fault.set(Some(Fault::Crash));
-        world.delete(0, "many");
-        converge(world);
-    });
-}
-
-#[test]
-fn late_merge_does_not_bring_back_a_deleted_key() {
-    for write in 1..4 {
-        let mut world = quiet(true);
-        world.start(world.replicate());
-        world.run_for(600);
-        let number = world.network.writes.get() + write;
-        world.network.planned_fault.set(Some((number, Fault::LostRequest)));
-        put(&mut world, 1, "x");
-        let mut late = Vec::new();
-        for step in 0..20_000 {
-            if step == 10_000 {
-                world.delete(1, "x");
-            }
-            world.run_for(1);
-            late.append(&mut world.network.late.borrow_mut());
-        }
-        for (side, guard, operations) in late {
-            _ = world.model(side).commit(Some(&guard), &operations);
-        }
-        assert_eq!(world.model(0).content(b"x"), None, "write {write}");
-        converge(&mut world);
+fn change_without_a_position_is_not_taken_for_a_client_write() {
+    let large = Operation::set("many0".into(), Some((vec![0; VALUE_BYTES_MAX].into(), 0)));
+    let many: Vec<_> = many_keys()
+        .into_iter()
+        .map(|key| Operation::set(key.into(), Some(("".into(), 0))))
+        .collect();
+    for operations in [vec![large], many] {
+        at_every_moment(|world, delay| {
+            world.model(0).apply(&operations);
+            let process = world.start(world.replicate());
+            // Depending on the delay, this write displaces the change or renumbers the target first.
+            world.run_for(delay / 2);
+            world.model(1).apply(&[set("v2", "", 0)]);
+            world.run_until(2000, |world| world.model(1).content(b"many0").is_some());
+            process.fault.set(Some(Fault::Crash));
+            world.delete(0, "many");
+            assert_eq!(world.run(world.switch()), "");
+        });
     }
 }
 
@@ -315,30 +231,5 @@ fn process_that_has_missed_a_cutover_exits() {
         }
         earlier.is_paused.set(false);
         assert_eq!(world.finish(&earlier), "");
-    }
-}
-
-#[test]
-fn copy_from_a_blocked_source_skips_none_of_its_changes() {
-    for (is_deleted, is_compacted) in [(false, false), (true, false), (false, true)] {
-        let mut world = quiet(true);
-        let lease = world.grant(1);
-        put(&mut world, 0, "e");
-        let process = world.start(world.replicate());
-        world.run_until(2000, |world| world.model(1).content(b"e").is_some());
-        process.fault.set(Some(Fault::Crash));
-        put(&mut world, 1, "only/target");
-        // A copy that had no room for a position looks like this write.
-        put(&mut world, 1, "x");
-        put(&mut world, 0, "x");
-        if is_deleted {
-            world.delete(0, "x");
-        }
-        if is_compacted {
-            world.model(0).compact(i64::MAX);
-        }
-        world.model(0).set_alarm(Access::Switching, true);
-        world.model(1).revoke(lease);
-        assert_eq!(world.run(world.switch()), "");
     }
 }

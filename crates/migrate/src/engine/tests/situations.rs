@@ -12,7 +12,7 @@ use super::{
 use crate::engine::{
     Options,
     comparison::{Clusters, Comparison},
-    contract::{Access, Operation},
+    contract::{Access, FOLLOWER_LEASE, Operation},
     position::{POSITION_KEY, Position, mark},
 };
 
@@ -34,6 +34,7 @@ fn with_replica(test: impl Fn(&mut World)) {
         world.run_for(1500);
         process.fault.set(Some(Fault::Signal));
         world.finish(&process);
+        skip_wait_for_stopped_process(&world);
         world.may_renumber = true;
         test(&mut world);
     }
@@ -57,7 +58,13 @@ pub fn replicate_once(world: &mut World) -> String {
     world.run_for(2000);
     process.fault.set(Some(Fault::Signal));
     assert_eq!(world.finish(&process), "interrupted");
+    skip_wait_for_stopped_process(world);
     process.notes.borrow().join("\n")
+}
+
+/// Ends the lease for which the next replicating process would wait.
+fn skip_wait_for_stopped_process(world: &World) {
+    world.model(1 - world.active).revoke(FOLLOWER_LEASE);
 }
 
 /// Returns the position that is stored in the new cluster.
@@ -211,7 +218,7 @@ fn differences_are_repaired_before_the_cutover() {
     with_replica(|world| {
         world.model(1).apply(&[set("first", "wrong", 0), set("extra", "wrong", 0), mark(0)]);
         world.ledger.insert("extra".into(), None);
-        (world.has_clients, world.has_stragglers) = (true, true);
+        world.has_clients = true;
         assert_eq!(world.run(world.switch()), "");
     });
 }
@@ -336,53 +343,28 @@ fn revision_that_changes_a_key_twice_or_skips_keys_is_replicated_in_step() {
 }
 
 #[test]
-fn leased_keys_of_early_clients_are_respected() {
+fn keys_of_a_lease_that_is_revoked_at_the_target_are_restored() {
     with_replica(|world| {
         let id = world.grant(2);
-        let process = world.start(world.replicate());
+        world.start(world.replicate());
         world.run_for(2500);
-        // A client deletes one key of its lease, and writes another with a lease of its own.
-        world.delete(1, &format!("leased0-{id}"));
-        _ = world.model(1).grant(-1, 900, Duration::ZERO);
-        world.put(1, &["local".to_owned()], -1);
-        world.run_for(2000);
-        // Revoking a lease at the target does not end it at the source.
         world.model(1).revoke(id);
         world.run_for(3000);
-        assert_eq!(world.model(0).content(format!("leased0-{id}").as_bytes()), None);
-        process.fault.set(Some(Fault::Crash));
-        world.model(1).apply(&[set("first", "wrong", 0), mark(0)]);
-        assert_eq!(world.run(world.switch()), "");
-        world.leases.insert(-1, Duration::ZERO);
-        converge(world);
+        (0..2).for_each(|side| world.check_keys(side));
     });
 }
 
 #[test]
-fn conflicts_are_reported() {
-    for is_replicated_first in [false, true] {
+fn client_write_is_reported_although_replication_has_overwritten_it() {
+    for delay in (0..1500).step_by(50) {
         let mut world = quiet(true);
         put(&mut world, 0, "e");
-        let mut process = world.start(world.replicate());
-        world.run_for(1500);
-        if !is_replicated_first {
-            process.fault.set(Some(Fault::Crash));
-        }
+        let process = world.start(world.replicate());
+        world.run_for(1500 + delay);
         put(&mut world, 1, "shared/key");
         put(&mut world, 0, "shared/key");
-        if !is_replicated_first {
-            process = world.start(world.replicate());
-        }
-        world.run_for(3000);
+        assert!(world.finish(&process).contains("a client has changed shared/key"));
         world.check_keys(0);
-        world.check_keys(1);
-        assert!(
-            process
-                .notes
-                .borrow()
-                .iter()
-                .any(|note| note.contains("shared/key was changed in both"))
-        );
     }
 }
 
@@ -400,12 +382,7 @@ fn earlier_run_yields_to_a_later_one() {
     });
     with_replica(|world| {
         world.has_clients = true;
-        let first = world.start(world.replicate());
-        world.run_for(2000);
-        let second = world.start(world.replicate());
-        assert!(world.finish(&first).contains("taken over"));
         // The earlier run must not clear the block that the later one relies on.
-        second.fault.set(Some(Fault::Crash));
         let message = switch_with(world, |world| {
             let mut position = position(world);
             position.run += 10;
@@ -444,7 +421,7 @@ fn same_write_in_both_clusters_is_no_conflict() {
         (0..2).for_each(|side| world.model(side).apply(&[set("x", "same", 0)]));
         let process = world.start(world.replicate());
         world.run_for(2000);
-        assert!(!process.notes.borrow().iter().any(|note| note.contains("x was changed")));
+        assert!(!world.exits.contains_key(&process.number));
     });
 }
 
@@ -484,18 +461,6 @@ fn completed_cutover_is_not_canceled() {
         assert_fails(&mut world, options, "clients have switched");
         assert_eq!(world.model(0).accepts_writes(), is_disarmed);
     }
-}
-
-#[test]
-fn copy_during_a_cutover_keeps_the_writes_that_cannot_be_merged() {
-    with_replica(|world| {
-        put(world, 0, "e");
-        put(world, 0, "e");
-        world.model(0).compact(i64::MAX);
-        world.model(0).access = Access::Switching;
-        put(world, 1, "stays");
-        assert_eq!(world.run(world.switch()), "");
-    });
 }
 
 #[test]

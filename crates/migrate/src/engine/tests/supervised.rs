@@ -8,12 +8,13 @@ use bytes::Bytes;
 use super::{
     network::{Fault, ProcessState},
     seeds,
-    situations::{put, quiet, verify},
+    situations::{position, put, quiet, replicate_once, set, verify},
     world::World,
 };
 use crate::engine::{
     Options,
-    contract::{Access, Operation, REJECTION_LEASE},
+    contract::{Access, Operation},
+    position::Position,
 };
 
 const LOCK_TTL: i64 = 12;
@@ -88,11 +89,7 @@ impl Site {
         let waiters = self.lockers.iter_mut().filter(|locker| !locker.is_holder);
         waiters.for_each(|locker| locker.side = self.world.active);
         self.is_switched = false;
-        if self.world.active == 0 {
-            // An earlier forward process may have been rejected, so the operator lifts that.
-            self.world.model(1).leases.remove(&REJECTION_LEASE);
-        }
-        self.service = Some(self.world.start(self.world.replicate()));
+        self.service = Some(self.world.start_replication());
     }
 
     fn stop_service(&mut self) {
@@ -324,15 +321,13 @@ fn keys_of_clients_are_never_deleted_without_an_order() {
 }
 
 #[test]
-fn a_key_that_only_the_target_has_needs_a_flag() {
-    let mut world = quiet(true);
-    world.may_renumber = true;
-    world.start(world.replicate());
-    world.run_for(2000);
-    let now = world.network.now.get();
-    world.model(1).grant(77, 1000, now).unwrap();
-    world.model(1).apply(&[Operation::set("early".into(), Some((Bytes::new(), 77)))]);
-    world.run_for(2000);
+fn a_leased_key_that_an_earlier_release_has_left_at_the_target_needs_a_flag() {
+    let mut world = quiet(false);
+    replicate_once(&mut world);
+    world.model(1).grant(77, 1000, world.network.now.get()).unwrap();
+    let expected_at = world.model(1).revision() + 1;
+    let stored = Position { is_partial: true, expected_at, ..position(&world) };
+    world.model(1).apply(&[set("early", "", 77), stored.store()]);
     let message = world.run(Options { keeps_extra: false, ..world.switch() });
     assert!(
         message.contains("early: has a lease") && message.contains("--keep-extra"),

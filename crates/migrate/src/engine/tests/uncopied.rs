@@ -22,7 +22,7 @@ fn uncopied(world: &mut World) -> Option<Vec<String>> {
 }
 
 #[test]
-fn v2_keys_are_neither_merged_nor_deleted() {
+fn v2_keys_are_neither_copied_back_nor_deleted() {
     for (is_restored, is_copied_first) in [(false, true), (true, false), (false, false)] {
         let mut world = quiet(is_restored);
         if !is_copied_first {
@@ -114,7 +114,7 @@ fn cutover_revision_survives_the_reversal() {
 }
 
 #[test]
-fn position_advances_past_writes_that_need_no_merge() {
+fn position_advances_past_v2_copies() {
     let mut world = quiet(false);
     world.start(world.replicate());
     for key in ["v2a", "v2b", "v2c"] {

@@ -32,12 +32,12 @@ pub struct World {
     /// The cluster that most clients use. They move when a cutover exits with status 0.
     pub active: usize,
     pub has_clients: bool,
-    /// Whether clients make changes that leave no room for a position.
-    pub has_large_changes: bool,
-    /// Whether some clients stay with each cluster.
-    pub has_stragglers: bool,
+    /// Whether `migrate-v2` writes to the new cluster, until the first cutover.
+    pub has_v2_copies: bool,
     /// One in this many client steps compacts a cluster, or none if 0.
     pub compaction_rarity: u64,
+    /// Whether such a compaction has happened.
+    pub has_compacted: bool,
     /// The last acknowledged content of each key whose content is certain.
     pub ledger: BTreeMap<Bytes, Content>,
     /// The leases that clients renew at the active cluster, each with the time of its next renewal.
@@ -59,9 +59,9 @@ impl World {
             network: Rc::new(Network::new(seed)),
             active: 0,
             has_clients: false,
-            has_large_changes: true,
-            has_stragglers: false,
+            has_v2_copies: false,
             compaction_rarity: 0,
+            has_compacted: false,
             ledger: BTreeMap::new(),
             leases: BTreeMap::new(),
             may_renumber: true,
@@ -92,10 +92,10 @@ impl World {
         let cutover = position.map(|(value, _)| position::Position::parse(&value).revision);
         Options {
             is_reverse,
-            is_one_way: false,
             switch_timeout: None,
             may_overwrite: false,
             keeps_extra: true,
+            allows_lease_expiry: true,
             unblocked_cutover: cutover.filter(|_| is_reverse),
             operations_max,
         }
@@ -112,6 +112,15 @@ impl World {
         self.may_renumber |= !self.processes.is_empty();
         self.processes.push(Process::start(&self.network, number, options));
         Rc::clone(&self.processes.last().unwrap().state)
+    }
+
+    /// Starts to replicate from the active cluster. After a rollback, the operator first unblocks
+    /// the new cluster.
+    pub fn start_replication(&mut self) -> Rc<ProcessState> {
+        if self.active == 0 && self.model(1).access == Access::Switched {
+            self.model(1).set_alarm(Access::Switched, false);
+        }
+        self.start(self.replicate())
     }
 
     /// Waits for a process to end. Returns its error message, which is empty after status 0.
@@ -182,7 +191,7 @@ impl World {
                 let revision = self.model(side).revision() - network.below(3) as i64;
                 network.record(format!("compaction at {side} to {revision}"));
                 self.model(side).compact(revision);
-                self.may_renumber = true;
+                (self.may_renumber, self.has_compacted) = (true, true);
             }
         }
         let late = network.late.borrow_mut().pop_if(|_| network.one_in(3));
@@ -215,13 +224,13 @@ impl World {
             0..6 => self.put(active, &[key("key")], 0),
             6..8 => self.delete(active, &key("key")),
             8 => self.put(active, &["shared/key".to_owned()], 0),
-            9 if self.has_large_changes => {
+            9 => {
                 let prefix = key("many");
                 let keys = (0..OPERATIONS_MAX).map(|number| format!("{prefix}-{number}"));
                 self.put(active, &keys.collect::<Vec<_>>(), 0);
             }
             10 if network.one_in(2) => self.delete(active, "many"),
-            11 if self.has_large_changes && network.one_in(2) => {
+            11 if network.one_in(2) => {
                 self.counter += 1;
                 let value = format!("{:VALUE_BYTES_MAX$}", self.counter);
                 self.write(active, vec![Operation::set("large".into(), Some((value.into(), 0)))]);
@@ -230,13 +239,10 @@ impl World {
             12 if self.leases.len() < 3 => _ = self.grant([0, 1, 2, 7][network.below(4) as usize]),
             13 if network.one_in(2) => self.end_lease(network.one_in(2)),
             14 if self.model(active).accepts_writes() => self.model(active).accounts += 1,
-            15..25 if self.has_stragglers => {
-                let side = network.below(2) as usize;
-                match network.below(6) {
-                    0 => self.put(side, &["shared/key".to_owned()], 0),
-                    1 | 2 => self.delete(side, &key(&format!("stays{side}/"))),
-                    _ => self.put(side, &[key(&format!("stays{side}/"))], 0),
-                }
+            15..25 if self.has_v2_copies => {
+                let content = (!network.one_in(3)).then(|| ("copy".into(), 0));
+                self.model(1).apply(&[Operation::set(key("v2/").into(), content)]);
+                self.may_renumber = true;
             }
             _ => {}
         }
@@ -287,12 +293,7 @@ impl World {
         for change in revision.into_iter().flat_map(|revision| revision.changes) {
             self.network.record(format!("client at {side}, revision {}: {change:?}", before + 1));
             self.may_renumber |= side != self.active;
-            // The active cluster wins a conflict, so this write may or may not survive.
-            if side != self.active && change.key == "shared/key" {
-                self.ledger.remove(&change.key);
-            } else {
-                self.ledger.insert(change.key, change.content);
-            }
+            self.ledger.insert(change.key, change.content);
         }
     }
 
@@ -331,7 +332,7 @@ impl World {
             self.check_keys(target);
             if self.active == source {
                 self.check_cutover(source, target);
-                self.active = target;
+                (self.active, self.has_v2_copies) = (target, false);
                 // Clients take most of a TTL to get there.
                 let arrival = self.network.now.get() + Duration::from_millis(2300);
                 self.leases.values_mut().for_each(|due| *due = arrival);
