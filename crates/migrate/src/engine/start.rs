@@ -2,6 +2,8 @@
 //! position, at that of the opposite direction, at the revision of a restored snapshot, or with a
 //! copy of all keys.
 
+use std::collections::BTreeSet;
+
 use super::{
     AccountSync, Engine, STALL_TIME, Stage, TICK,
     client_writes::UnmarkedWrite,
@@ -399,6 +401,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.source.set_alarm(Access::Switching, false).await?;
             self.host.note("a cutover was interrupted; canceling it".to_owned());
             return Err(self.restart());
+        } else if state.phase == Phase::Switched {
+            // The operator has unblocked the target.
+            self.take_over_leases(&self.target.client_leases().await?.unwrap_or_default()).await?;
         }
         _ = self.send_heartbeat().await;
         self.leases.mode.set(LeaseMode::Mirror);
@@ -433,10 +438,15 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.record_reverse().await?;
         }
         self.host.note(format!("{} accepts writes again", self.target.identity().name));
-        // Clients may still be renewing them at the target, and noticing that takes a while.
-        self.source.renew(&leases.iter().copied().collect::<Vec<_>>()).await?;
+        self.take_over_leases(&leases).await?;
         self.leases.ensure(&leases, true).await?;
         self.leases.mark_all_watched(); // no client can have returned to a blocked cluster
         Ok(())
+    }
+
+    /// Renews the leases of a former source at the current one. Clients may still be renewing them
+    /// at the target, and noticing that takes a while.
+    async fn take_over_leases(&self, ids: &BTreeSet<i64>) -> Result<(), Error> {
+        self.source.renew(&ids.iter().copied().collect::<Vec<_>>()).await.map(drop)
     }
 }

@@ -206,7 +206,8 @@ impl Site {
 
 #[test]
 fn supervisors_and_operators_break_no_rule() {
-    for seed in seeds(40) {
+    // With the last seed, a client is late to return after the operator has lifted the block.
+    for seed in seeds(40).chain([77]) {
         let mut site = Site::new(seed);
         let network = Rc::clone(&site.world.network);
         for round in 0..3 {
