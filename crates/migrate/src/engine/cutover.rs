@@ -171,6 +171,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.target.grant(DESTINATION_LEASE, RECORD_TTL).await?;
         // No cancellation clears this alarm, but one may have let a write through just before it.
         self.source.set_alarm(Access::Switched, true).await?;
+        // Changes to users take no revision, so they are copied again after any cancellation.
+        if source.is_blockable && self.source.access().await? == Access::Switched {
+            self.source.set_alarm(Access::Switching, true).await?;
+            return Ok(false);
+        }
         if Stored::read(self.source).await?.revision != cursor.revision {
             return Ok(false);
         }

@@ -218,6 +218,17 @@ fn change_without_a_position_is_not_taken_for_a_client_write() {
 }
 
 #[test]
+fn user_change_during_a_brief_cancellation_is_copied() {
+    let mut world = quiet(true);
+    let process = world.start(world.switch());
+    world.run_until(5000, |world| world.model(1).is_auth_enabled); // the last checks are done
+    world.model(0).set_alarm(Access::Switching, false);
+    world.model(0).accounts += 1;
+    assert_eq!(world.finish(&process), "");
+    assert_eq!(world.model(1).accounts, 1);
+}
+
+#[test]
 fn process_that_has_missed_a_cutover_exits() {
     for is_reversed in [false, true] {
         let mut world = quiet(true);

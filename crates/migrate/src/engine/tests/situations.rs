@@ -144,7 +144,8 @@ fn verification_under_load_finds_no_difference() {
         for _ in 0..2 {
             world.has_clients = true;
             world.start(world.replicate());
-            world.run_for(3000);
+            // At first, `--reverse` lags while it waits for ended leases to expire at the target.
+            world.run_for(9000);
             for _ in 0..5 {
                 assert_eq!(verify(world).details(), [""; 0]);
             }
@@ -375,7 +376,7 @@ fn earlier_run_yields_to_a_later_one() {
         let first = world.start(world.replicate());
         world.run_for(2000);
         let mut position = position(world);
-        position.run += 1;
+        position.run += 10;
         position.from = "new".to_owned();
         world.model(0).apply(&[position.store()]);
         assert_eq!(world.finish(&first), "");
