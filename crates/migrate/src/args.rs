@@ -36,7 +36,7 @@ pub struct MigrateArgs {
     /// Verify, switch or finish even though etcd's v2 store differs or cannot be read
     #[arg(long, requires = "ending")]
     pub(super) leave_v2_keys: bool,
-    /// Switch even though the destination has users, roles or leased keys that the source lacks
+    /// Switch even though the destination has users or roles that the source lacks
     #[arg(long, requires = "switch")]
     pub(super) keep_extra: bool,
     /// Switch even though leases can expire while their clients move

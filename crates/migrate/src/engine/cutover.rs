@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use callboard_client::output::shown;
 use futures_util::future::try_join_all;
 
 use super::{
@@ -59,15 +58,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         // The next round examines these keys.
         let unchecked: BTreeSet<_> = writes.iter().map(|write| &write.change.key).collect();
         let mut has_difference = false;
-        let mut local_keys = Vec::new();
         let is_expected = async |pair: &Pair| {
-            if unchecked.contains(&pair.key) {
-                return Ok(true);
-            }
-            if self.is_local(cursor, pair).await? {
-                if !self.accounts.is_v2_key(&pair.key).await? {
-                    local_keys.push(pair.key.clone());
-                }
+            if unchecked.contains(&pair.key) || self.is_only_in_v2_store(pair).await? {
                 return Ok(true);
             }
             // A blocked etcd keeps the keys of an expired lease.
@@ -96,14 +88,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.clusters().compare_room(&mut comparison).await?;
         self.accounts.compare(&mut comparison).await?;
         let target = &self.target.identity().name;
-        for key in local_keys {
-            comparison
-                .add_extra(format!("{}: has a lease that exists only in {target}", shown(&key)));
-        }
         check(&comparison)?;
         if comparison.extras > 0 && !self.options.keeps_extra {
             return Err(Error::Failed(format!(
-                "cannot switch: {target} has users, roles or keys that the source lacks or has deleted\n\
+                "cannot switch: {target} has users or roles that the source lacks or has deleted\n\
                  {}\n\
                  delete them there, or pass --keep-extra",
                 comparison.details().join("\n")

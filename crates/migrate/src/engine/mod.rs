@@ -80,7 +80,7 @@ pub struct Options {
     pub may_overwrite: bool,
     /// The revision of the cutover whose block `--reverse` may lift, although it has run before.
     pub unblocked_cutover: Option<i64>,
-    /// Whether a cutover accepts users, roles and leased keys that only the target has.
+    /// Whether a cutover accepts users and roles that only the target has.
     pub keeps_extra: bool,
     /// Whether a cutover accepts leases that may expire although their clients renew them.
     pub allows_lease_expiry: bool,

@@ -51,7 +51,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let (mut order, mut held, mut held_bytes) = (CreationOrder::default(), BTreeMap::new(), 0);
         while let Some(pair) = pairs.next().await? {
             self.status.keys.update(|keys| keys + 1);
-            if !pair.is_equal() && self.is_local(cursor, &pair).await? {
+            if self.is_only_in_v2_store(&pair).await? {
                 continue;
             }
             order.add(&pair);
@@ -116,14 +116,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.write(cursor, steps).await
     }
 
-    /// Whether a key belongs only at the target: it is a copy from the source's v2 store, or it
-    /// has a lease that the source lacks, which releases up to 0.10.0 have accepted.
-    pub(super) async fn is_local(&self, cursor: &Cursor, pair: &Pair) -> Result<bool, Error> {
-        if pair.source.is_none() && self.accounts.is_v2_key(&pair.key).await? {
-            return Ok(true);
-        }
-        let lease = pair.target.as_ref().map_or(0, |entry| entry.lease);
-        Ok(cursor.is_partial && lease != 0 && self.source.lease(lease, false).await?.is_none())
+    /// Whether a key belongs only at the target, because it is a copy from the source's v2 store.
+    pub(super) async fn is_only_in_v2_store(&self, pair: &Pair) -> Result<bool, Error> {
+        Ok(pair.source.is_none() && self.accounts.is_v2_key(&pair.key).await?)
     }
 
     /// Waits for the source's next changes, and replicates them in order.

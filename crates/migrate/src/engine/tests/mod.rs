@@ -42,7 +42,8 @@ fn seeds(count: u64) -> Range<u64> {
 
 #[test]
 fn random_faults_break_no_invariant() {
-    for seed in seeds(150) {
+    // With the last seed, a copy must delete a key whose lease exists only at the target.
+    for seed in seeds(150).chain([173]) {
         let mut world = prepare(seed);
         let rarity = [0, 15, 40, 100][world.network.below(4) as usize];
         for round in 0..3 {

@@ -8,13 +8,12 @@ use bytes::Bytes;
 use super::{
     network::{Fault, ProcessState},
     seeds,
-    situations::{position, put, quiet, replicate_once, set, verify},
+    situations::{put, quiet, verify},
     world::World,
 };
 use crate::engine::{
     Options,
     contract::{Access, Operation},
-    position::Position,
 };
 
 const LOCK_TTL: i64 = 12;
@@ -319,23 +318,6 @@ fn keys_of_clients_are_never_deleted_without_an_order() {
             assert!(world.model(1).content(key.as_bytes()).is_some(), "{key} was deleted");
         }
     }
-}
-
-#[test]
-fn a_leased_key_that_an_earlier_release_has_left_at_the_target_needs_a_flag() {
-    let mut world = quiet(false);
-    replicate_once(&mut world);
-    world.model(1).grant(77, 1000, world.network.now.get()).unwrap();
-    let expected_at = world.model(1).revision() + 1;
-    let stored = Position { is_partial: true, expected_at, ..position(&world) };
-    world.model(1).apply(&[set("early", "", 77), stored.store()]);
-    let message = world.run(Options { keeps_extra: false, ..world.switch() });
-    assert!(
-        message.contains("early: has a lease") && message.contains("--keep-extra"),
-        "{message}"
-    );
-    assert!(world.model(0).accepts_writes());
-    assert_eq!(world.run(world.switch()), "");
 }
 
 #[test]

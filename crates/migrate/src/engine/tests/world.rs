@@ -94,7 +94,7 @@ impl World {
             is_reverse,
             switch_timeout: None,
             may_overwrite: false,
-            keeps_extra: true,
+            keeps_extra: false,
             allows_lease_expiry: true,
             unblocked_cutover: cutover.filter(|_| is_reverse),
             operations_max,
