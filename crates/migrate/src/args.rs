@@ -14,6 +14,7 @@ const MAX_TXN_OPS_DEFAULT: usize = 128;
   callboard migrate --from http://old:2379 --verify              compare the clusters
   callboard migrate --from http://old:2379 --one-way --switch    block writes to etcd and cut over
   callboard migrate --from http://old:2379 --one-way --reverse   replicate back to etcd for a rollback")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct MigrateArgs {
     #[command(flatten)]
     pub(super) old: OldClusterArgs,

@@ -149,7 +149,7 @@ mod tests {
             for text in [text.clone(), text.replace('\n', "\r\n")] {
                 for length in 0..=text.len() {
                     let read = reader::read(&text.as_bytes()[..length], Some(format), &[]);
-                    let keys = read.map(|(document, _)| document.entries).unwrap_or_default();
+                    let keys = read.map_or_default(|(document, _)| document.entries);
                     let is_whole = length >= text.trim_end().len();
                     assert_eq!(
                         keys,
