@@ -242,6 +242,15 @@ fn connection_failures_are_reported_without_waiting() {
         assert!(output.status != 0 && output.stderr.contains(advice), "{line}: {output:?}");
     }
 
+    // Keys behind a certificate are not copied to an open cluster.
+    assert_eq!(run(&server, &["put", "/secret", "1"]).status, 0);
+    let (open, from) = (Server::start(&[]), pair("member").replace("--", "--from-"));
+    for command in ["migrate", "migrate-v2"] {
+        let line = format!("{command} --from={url} {from}");
+        let output = run(&open, &line.split(' ').collect::<Vec<_>>());
+        assert!(output.status == 1 && output.stderr.contains("a certificate"), "{output:?}");
+    }
+
     let line = format!("--command-timeout=1h --endpoints={secure} {trusted} get k");
     let output = run_as_etcdctl(&server, &line.split(' ').collect::<Vec<_>>());
     assert!(output.stderr.contains("certificate required"), "{}", output.stderr);

@@ -140,6 +140,9 @@ $ echo $(ls -A out out/a; cat out/z)
 out: a z out/a: ann bob 1
 $ callboard export /app/ out/ --prune; echo $(ls -A out out/a; cat out/z)
 out: a z out/a: ann 2
+$ mkdir -p out/empty out/b/.git out/c/d; touch out/b/.git/HEAD; callboard export /app/ out/
+$ touch out/b/old out/c/d/old; callboard export /app/ out/ --prune; echo $(ls -A out out/b/.git)
+out: a b empty z out/b/.git: HEAD
 ";
     let server = Server::start(&[]);
     let dir = fs::canonicalize(server.dir()).unwrap();

@@ -64,6 +64,8 @@ fn a_misspelled_attribute_fails_wherever_it_is_used() {
         "service('web', tag=web[0].NAME) | length",
         "service('web', tag=[web[0].NAME]) | length",
         "'{}'.format(web[0].NAME)",
+        "range(1, web[0].NAME) | length",
+        "'a,b'.split(',', web[0].NAME) | length",
         "web | map(attribute='NAME') | length",
         "web | map(attribute='NAME') | slice(2) | length",
         "web | map(attribute='NAME') | zip([1]) | length",

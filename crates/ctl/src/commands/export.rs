@@ -194,10 +194,12 @@ fn delete_outdated(
     outdated: &[PathBuf],
     args: &ExportArgs,
 ) -> Result<(), CommandError> {
-    let Some(first) = outdated.first() else {
+    let (directories, files): (Vec<_>, Vec<_>) =
+        outdated.iter().partition(|path| path.is_dir() && !path.is_symlink());
+    let Some(first) = files.first() else {
         return Ok(());
     };
-    let others = match outdated.len() - 1 {
+    let others = match files.len() - 1 {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
@@ -210,13 +212,11 @@ fn delete_outdated(
     if !args.yes && !context.confirm(&format!("Delete {}{others}?", first.display()))? {
         return Err(CommandError::failure("aborted; nothing was written"));
     }
-    for path in outdated {
-        let deleted = if path.is_dir() && !path.is_symlink() {
-            fs::remove_dir_all(path)
-        } else {
-            fs::remove_file(path)
-        };
-        deleted.map_err(|error| CommandError::io(path.display(), &error))?;
+    for path in files {
+        fs::remove_file(path).map_err(|error| CommandError::io(path.display(), &error))?;
+    }
+    for path in directories {
+        _ = fs::remove_dir(path); // it stays if it has hidden files
     }
     Ok(())
 }

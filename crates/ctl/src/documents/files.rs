@@ -84,7 +84,8 @@ impl FilesWriter {
         Ok(())
     }
 
-    /// Returns the files and directories in the target that match none of the new keys.
+    /// Returns the files in the target that match none of the new keys, and after its files each directory
+    /// that matches none. Hidden files are not keys.
     pub fn outdated(&self) -> io::Result<Vec<PathBuf>> {
         let mut outdated = Vec::new();
         if !self.is_new {
@@ -157,10 +158,31 @@ fn find_outdated(new: &Path, old: &Path, outdated: &mut Vec<PathBuf>) -> io::Res
     for (name, kind) in list(old)? {
         if kind.is_dir() && folders.contains(&name) {
             find_outdated(&new.join(&name), &old.join(&name), outdated)?;
-        } else if kind.is_dir() || !files.contains(&name) && !files.contains(&other_name(&name)) {
+        } else if kind.is_dir() {
+            find_files(&old.join(name), outdated)?;
+        } else if !files.contains(&name) && !files.contains(&other_name(&name)) {
             outdated.push(old.join(name));
         }
     }
+    Ok(())
+}
+
+/// Adds the files below a directory that would become keys. Each directory with such files follows them.
+fn find_files(directory: &Path, found: &mut Vec<PathBuf>) -> io::Result<()> {
+    let entries = match list(directory) {
+        // Nobody makes keys of a directory such as `lost+found`.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
+        entries => entries?,
+    };
+    let before = found.len();
+    for (name, kind) in entries {
+        if kind.is_dir() {
+            find_files(&directory.join(name), found)?;
+        } else {
+            found.push(directory.join(name));
+        }
+    }
+    found.extend((found.len() > before).then(|| directory.to_owned()));
     Ok(())
 }
 
@@ -315,7 +337,7 @@ mod tests {
         fs::write(target.join(".gitignore"), "x").unwrap();
         // A folder becomes a value, and a value becomes a folder.
         let outdated = export(&target, &[("a/b", "4"), ("db", "5")]).unwrap();
-        assert_eq!(outdated, [target.join("a"), target.join("db")]);
+        assert_eq!(outdated, ["a", "db/host", "db"].map(|name| target.join(name)));
         assert_eq!(keys(&target), ["a=1", "a/b=4", "db=5", "db/host=3"]);
         assert_eq!(fs::read_to_string(target.join("db%")).unwrap(), "5");
         assert_eq!(fs::read_to_string(target.join(".gitignore")).unwrap(), "x");

@@ -11,14 +11,16 @@ pub const CLOSING: &str = "# End of the export.";
 
 /// Whether a document announces a closing comment that it lacks. It may consist of several exports.
 pub fn is_truncated(text: &str) -> bool {
-    let count = |marker: &str| text.lines().filter(|line| line.trim() == marker).count();
-    count(OPENING) > count(CLOSING)
+    let lines = || text.lines().map(str::trim);
+    // After an export that ends within a line, the next one begins on that line.
+    lines().filter(|line| line.ends_with(OPENING)).count()
+        > lines().filter(|line| *line == CLOSING).count()
 }
 
 /// Whether a line of a value could be taken for one of the comments. A writer must then escape the
 /// value's line breaks.
 pub fn has_marker(value: &str) -> bool {
-    value.lines().any(|line| [OPENING, CLOSING].contains(&line.trim()))
+    value.lines().map(str::trim).any(|line| line.ends_with(OPENING) || line == CLOSING)
 }
 
 #[cfg(test)]
@@ -31,6 +33,7 @@ mod tests {
             ("a: 1", false),
             ("a: 1\nCLOSING", false),
             ("OPENING\na: 1\nCLOSING\nb: 2", false),
+            ("OPENING\na: 1OPENING\nb: 2\nCLOSING", true),
             ("# License\nOPENING\na: 1", true),
             ("OPENING\na: 1\nCLOSING\nOPENING\nb: 2", true),
         ] {

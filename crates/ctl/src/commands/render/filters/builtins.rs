@@ -30,6 +30,13 @@ pub fn add_to(environment: &mut Environment<'_>) {
     environment.add_filter("tojson", tojson);
     environment.add_filter("truncate", truncate);
     environment.add_function("dict", dict);
+    let range = environment.globals().find(|(name, _)| *name == "range").map(|(_, range)| range);
+    let range = range.expect("the function is built in");
+    // An undefined bound would count as omitted.
+    environment.add_function("range", move |state: &mut State, bounds: Rest<Value>| {
+        bounds.iter().try_for_each(|bound| require_defined(state, bound))?;
+        range.call(state, &bounds)
+    });
 }
 
 fn original(name: &str, arguments: &[Value]) -> Result<Value, Error> {

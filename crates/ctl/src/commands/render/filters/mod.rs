@@ -29,7 +29,8 @@ pub fn add_to(environment: &mut Environment<'_>) {
             }
             return Ok(value.clone());
         }
-        if matches!(method, "join" | "format") {
+        // The default of `get` may be undefined, like the one that it replaces.
+        if method != "get" {
             arguments.iter().try_for_each(|argument| require_defined(state, argument))?;
         }
         pycompat::unknown_method_callback(state, value, method, arguments)
