@@ -7,12 +7,19 @@ use std::{
 
 use callboard_client::{
     context::Context,
-    rpc::api::etcdserverpb::{AuthEnableRequest, AuthUserListRequest, RangeRequest},
+    rpc::api::{
+        authpb::Permission,
+        etcdserverpb::{
+            AuthEnableRequest, AuthRoleGetRequest, AuthRoleListRequest, AuthUserListRequest,
+            RangeRequest,
+        },
+    },
 };
 
 use crate::{
     accounts::{Accounts, GUEST},
     cluster::V3Cluster,
+    connection::requires_certificate,
     engine::{AccountSync, comparison::Comparison, contract::Error},
     users::{UserOptions, UserPlan},
     verification::{Verification, is_auth_enabled},
@@ -21,6 +28,17 @@ use crate::{
 /// Passwords are compared again if catching up has taken longer than this.
 const PLAN_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// How long keys are copied on the basis of one check of who may read them.
+pub const PROTECTION_AGE_MAX: Duration = Duration::from_millis(250);
+
+/// What is known about the protection of the keys.
+#[derive(Default)]
+pub struct Protection {
+    /// Once this is true, it is not checked again.
+    is_source_protected: Cell<Option<bool>>,
+    checked_at: Cell<Option<Instant>>,
+}
+
 /// The users and roles of one migration.
 pub struct UserCopier<'a> {
     pub context: &'a Context,
@@ -28,6 +46,7 @@ pub struct UserCopier<'a> {
     pub target: &'a V3Cluster<'a>,
     /// Whether keys that require a login may be copied to where they require none.
     pub allows_anonymous_access: bool,
+    pub protection: Protection,
     pub options: UserOptions,
     pub verification: Verification<'a>,
     /// The latest plan, and when it was made.
@@ -40,7 +59,8 @@ pub struct UserCopier<'a> {
 impl UserCopier<'_> {
     /// Fails if anonymous clients could read the copies of keys that require a login.
     async fn check_copies_are_protected(&self) -> Result<(), Error> {
-        if self.allows_anonymous_access || !is_auth_enabled(self.source).await? {
+        self.protection.checked_at.set(Some(Instant::now()));
+        if self.allows_anonymous_access || !self.is_source_protected().await? {
             return Ok(());
         }
         let (source, target) = (self.source.name(), self.target.name());
@@ -61,10 +81,25 @@ impl UserCopier<'_> {
             return Ok(());
         };
         Err(Error::Failed(format!(
-            "the keys of {source} require a login, but {reason}\n\
+            "the keys of {source} require a login or a certificate, but {reason}\n\
              {remedy}\n\
              --allow-anonymous-access copies the keys anyway"
         )))
+    }
+
+    /// Whether the source requires a login, or a certificate that the target does not.
+    async fn is_source_protected(&self) -> Result<bool, Error> {
+        let known = &self.protection.is_source_protected;
+        if known.get().is_none() {
+            let needs_certificate = Box::pin(requires_certificate(self.source)).await
+                && !Box::pin(requires_certificate(self.target)).await;
+            known.set(Some(needs_certificate));
+        }
+        // etcd 3.4 logs a failed login for each further request.
+        if known.get() == Some(false) {
+            known.set(Some(is_auth_enabled(self.source).await?));
+        }
+        Ok(known.get() == Some(true))
     }
 
     /// Whether Callboard's role for anonymous v2 clients covers any of etcd's v3 keys.
@@ -72,11 +107,14 @@ impl UserCopier<'_> {
         if self.source.is_callboard || !self.target.is_callboard {
             return Ok(false);
         }
-        let mut roles = Accounts::read(self.target).await?.unwrap_or_default().roles;
-        for (key, range_end) in roles.remove(GUEST).unwrap_or_default().into_keys() {
+        let roles = self.target.call(AuthRoleListRequest {}).await.unwrap_or_default().roles;
+        if !roles.iter().any(|role| role == GUEST) {
+            return Ok(false);
+        }
+        let guest = self.target.call(AuthRoleGetRequest { role: GUEST.to_owned() }).await?;
+        for Permission { key, range_end, .. } in guest.perm {
             // etcd rejects the empty key.
-            let key = if key.is_empty() { vec![0] } else { key };
-            let (key, range_end) = (key.into(), range_end.into());
+            let key = if key.is_empty() { vec![0].into() } else { key };
             let request = RangeRequest { key, range_end, count_only: true, ..Default::default() };
             if self.source.call(request).await?.count > 0 {
                 return Ok(true);
@@ -93,6 +131,14 @@ impl AccountSync for UserCopier<'_> {
         self.plan.replace((Box::pin(plan).await?, Instant::now()));
         self.is_applied.set(false);
         Ok(())
+    }
+
+    async fn check_protection(&self) -> Result<(), Error> {
+        let checked_at = self.protection.checked_at.get();
+        if checked_at.is_some_and(|at| at.elapsed() < PROTECTION_AGE_MAX) {
+            return Ok(());
+        }
+        Box::pin(self.check_copies_are_protected()).await
     }
 
     async fn copy(&self, checks_passwords: bool) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use callboard_client::{
 use rustix::process::Signal;
 
 use crate::{
-    account_sync::UserCopier,
+    account_sync::{Protection, UserCopier},
     accounts::ORIGINS_ROLE,
     args::MigrateArgs,
     cluster::V3Cluster,
@@ -152,6 +152,7 @@ async fn execute<'a>(
         context,
         source,
         target,
+        protection: Protection::default(),
         allows_anonymous_access: args.allow_anonymous_access,
         options: UserOptions {
             given: args.passwords.as_deref().map(passwords::read).transpose()?.unwrap_or_default(),

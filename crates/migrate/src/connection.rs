@@ -113,6 +113,13 @@ pub async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option
     Some(version.get("etcdserver")?.as_str()?.to_owned())
 }
 
+/// Returns whether a cluster that serves this client rejects one without a certificate.
+pub async fn requires_certificate(cluster: &V3Cluster<'_>) -> bool {
+    let settings = GlobalArgs { cert: None, key: None, ..cluster.settings().clone() };
+    cluster.settings().cert.is_some()
+        && version_over_http(&settings, cluster.client()).await.is_none()
+}
+
 /// Fails if the endpoints that respond belong to separate clusters. Those can have the same ID, but
 /// within one cluster, no linearizable read has a lower revision than an earlier one.
 pub async fn check_endpoints(cluster: &V3Cluster<'_>) -> Result<(), CommandError> {

@@ -38,7 +38,11 @@ impl<'a> GuestAccess<'a> {
     /// Whether a copy of a path may be public, although the original is not.
     pub async fn exposes(&self, path: &str) -> Result<bool, V2Error> {
         Ok(self.source.may_read(path).await? != Some(true)
-            && self.target.may_read(path).await? != Some(false))
+            && self.may_be_public_at_target(path).await?)
+    }
+
+    pub async fn may_be_public_at_target(&self, path: &str) -> Result<bool, V2Error> {
+        Ok(self.target.may_read(path).await? != Some(false))
     }
 }
 

@@ -18,7 +18,7 @@ use serde::Serialize;
 use tonic::Code;
 
 use crate::{
-    accounts::{Accounts, ROOT},
+    accounts::{Accounts, GUEST, ROOT},
     cluster::V3Cluster,
     engine::{
         comparison::{Clusters, Comparison},
@@ -200,6 +200,9 @@ impl Verification<'_> {
         if !self.old.is_callboard {
             let client = v2_cluster::V2Cluster::new(self.old)?;
             let v2_status = client.auth_status().await;
+            if is_enabled && v2_status == Some(false) && !is_reverse {
+                self.report_anonymous_v2_clients(new.as_ref(), comparison).await?;
+            }
             is_enabled |= v2_status == Some(true);
             // The comparison of the keys reports a v2 API that does not respond at all.
             let is_required = !self.leaves_v2_keys && client.check_health().await.is_ok();
@@ -257,6 +260,24 @@ impl Verification<'_> {
             roles
         });
         compare_names("role", &roles[0], &roles[1], is_reverse, comparison);
+        Ok(())
+    }
+
+    /// Reports that v2 clients need no login in etcd, although v3 clients do. In the new cluster, one
+    /// setting applies to both.
+    async fn report_anonymous_v2_clients(
+        &self,
+        new: Option<&Accounts>,
+        comparison: &mut Comparison,
+    ) -> Result<(), Error> {
+        let is_accepted = self.ignores_v2_passwords || self.leaves_v2_keys;
+        let has_guest = new.is_some_and(|accounts| accounts.roles.contains_key(GUEST));
+        if !is_accepted && !has_guest && self.v2_store.is_used().await? {
+            comparison.add_uncompared(
+                "the access of v2 clients, which need no login in etcd, but will need one; give them \
+                 a user, and pass --ignore-v2-passwords",
+            );
+        }
         Ok(())
     }
 

@@ -16,6 +16,8 @@ use super::{
 
 /// How long a replicating process that was started together with this one may take to show itself.
 const FOLLOWER_WAIT: Duration = Duration::from_secs(3);
+/// How much later than a cutover a replicating process may reach a change.
+const FOLLOWER_SLACK: Duration = Duration::from_secs(10);
 /// By how many seconds a renewal by `--reverse` may follow its last record of renewals.
 const RENEWAL_CLOCK_SLACK: i64 = 5;
 
@@ -217,12 +219,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let operations = steps.iter().flat_map(|step| &step.operations);
         let deleted: BTreeSet<_> =
             operations.filter(|it| it.content.is_none()).map(|it| &it.key).collect();
-        // A cutover would take the renewals of the replicating process for a client's.
-        if deleted.is_empty()
-            || (!self.is_follower() && self.target.is_alive(FOLLOWER_LEASE).await?)
-        {
+        if deleted.is_empty() {
             return Ok(());
         }
+        // A replicating process renews such a lease too, until it reaches the same deletion.
+        let has_follower = !self.is_follower() && self.target.is_alive(FOLLOWER_LEASE).await?;
         let mut ids = self.target.client_leases().await?.unwrap_or_default();
         ids.retain(|&id| !self.leases.is_unused_at_target(id));
         if !ids.is_empty() {
@@ -232,18 +233,27 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             if let Some(lease) = self.target.lease(id, true).await?
                 && lease.keys.iter().any(|key| deleted.contains(key))
                 && !self.source.is_alive(id).await?
-                && (lease.granted_ttl < LONG_TTL || self.leases.is_used_at_target(id).await?)
+                && (lease.granted_ttl < LONG_TTL
+                    || (!has_follower && self.leases.is_used_at_target(id).await?))
             {
-                self.wait_for_expiry(cursor, id, lease.granted_ttl).await?;
+                let slack = if has_follower { FOLLOWER_SLACK } else { Duration::ZERO };
+                self.wait_for_expiry(cursor, id, lease.granted_ttl, slack).await?;
             }
             Ok::<_, Error>(())
         };
         stream::iter(ids).map(check).buffer_unordered(PARALLEL).try_collect().await
     }
 
-    /// Stops renewing a lease at the target, and fails unless it then runs out.
-    async fn wait_for_expiry(&self, cursor: &Cursor, id: i64, ttl: i64) -> Result<(), Error> {
-        let deadline = self.host.now() + Duration::from_secs(ttl as u64 + 2);
+    /// Stops renewing a lease at the target, and fails unless it then runs out. Another process may
+    /// renew it for as long as `slack`.
+    async fn wait_for_expiry(
+        &self,
+        cursor: &Cursor,
+        id: i64,
+        ttl: i64,
+        slack: Duration,
+    ) -> Result<(), Error> {
+        let deadline = self.host.now() + Duration::from_secs(ttl as u64 + 2) + slack;
         self.waiting_for.set("leases that have ended in the source to run out in the destination");
         // The expiry itself would take a revision, so the wait ends just before it. The shortest
         // leases are that close to their expiry even while a client renews them.

@@ -52,6 +52,8 @@ const WINDOW_MAX: usize = 64;
 pub trait AccountSync {
     /// Decides how to copy users and roles, without changing anything.
     async fn plan(&self) -> Result<(), Error>;
+    /// Fails if the copies of keys that require a login have come to require none.
+    async fn check_protection(&self) -> Result<(), Error>;
     /// Copies users and roles if they have changed. `checks_passwords` is slow.
     async fn copy(&self, checks_passwords: bool) -> Result<(), Error>;
     /// Compares users, roles, authentication and the v2 store.

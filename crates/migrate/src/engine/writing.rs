@@ -68,6 +68,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         steps: Vec<WriteStep>,
     ) -> Result<(), Error> {
         Box::pin(self.check_deletions(cursor, &steps)).await?;
+        let has_values = steps.iter().flat_map(|it| &it.operations).any(|it| it.content.is_some());
+        if has_values && self.is_follower() {
+            self.accounts.check_protection().await?;
+        }
         let mut steps = VecDeque::from(steps);
         while !steps.is_empty() {
             let fits = |step: &&WriteStep| step.operations.len() < self.options.operations_max;

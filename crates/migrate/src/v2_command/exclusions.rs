@@ -2,11 +2,12 @@
 //! includes v3 keys: Callboard's v2 API shows them, and etcd's v3 permissions would not protect
 //! their copies.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Instant};
 
-use callboard_client::error::CommandError;
+use tokio::sync::Mutex;
 
 use crate::{
+    account_sync::PROTECTION_AGE_MAX,
     v2_cluster::{V2Cluster, V2Error},
     v2_guests::GuestAccess,
     v2_store::{top_name, top_names},
@@ -56,29 +57,63 @@ impl<'a> Exclusions<'a> {
     }
 }
 
-/// Fails if the target has no authentication, and a key of the source requires a login.
-pub async fn check_target_is_protected(
-    source: &V2Cluster,
-    target: &V2Cluster,
-    hidden: &[String],
-) -> Result<(), CommandError> {
-    if target.auth_status().await == Some(true) {
-        return Ok(());
+/// Keeps `migrate-v2` from publishing keys in the new cluster, also if either cluster's permissions change.
+pub struct PublicationGuard<'a> {
+    source: &'a V2Cluster,
+    target: &'a V2Cluster,
+    /// Whether only the source requires a client certificate.
+    needs_certificate: bool,
+    guests: Mutex<Option<(GuestAccess<'a>, Instant)>>,
+}
+
+impl<'a> PublicationGuard<'a> {
+    pub fn new(source: &'a V2Cluster, target: &'a V2Cluster, needs_certificate: bool) -> Self {
+        PublicationGuard { source, target, needs_certificate, guests: Mutex::default() }
     }
-    let guests = GuestAccess::read(source, target).await?;
-    for path in keys(&super::read_tree(source, hidden).await?) {
-        if guests.exposes(path).await? {
-            let (source, target) = (&source.name, &target.name);
-            return Err(CommandError::failure(format!(
-                "{path} requires a login in {source}, but authentication is disabled in {target}"
-            ))
-            .with_hint(
-                "add the user root there, run `callboard auth enable`, and log in to both clusters",
-            )
-            .with_hint("--allow-anonymous-access copies the keys anyway"));
+
+    /// Checks all keys that the source has now, before any is copied.
+    pub async fn check_all(&self, hidden: &[String]) -> Result<(), V2Error> {
+        for path in keys(&super::read_tree(self.source, hidden).await?) {
+            self.check_key(path).await?;
         }
+        Ok(())
     }
-    Ok(())
+
+    /// Fails if anonymous clients could read the copy of a key, but not the original.
+    pub async fn check_key(&self, path: &str) -> Result<(), V2Error> {
+        let mut known = self.guests.lock().await;
+        let (guests, read_at) = match known.take().filter(|it| it.1.elapsed() < PROTECTION_AGE_MAX)
+        {
+            Some(current) => current,
+            None => (GuestAccess::read(self.source, self.target).await?, Instant::now()),
+        };
+        let is_exposed = if self.needs_certificate {
+            guests.may_be_public_at_target(path).await?
+        } else {
+            guests.exposes(path).await?
+        };
+        *known = Some((guests, read_at));
+        if !is_exposed {
+            return Ok(());
+        }
+        let (source, target) = (&self.source.name, &self.target.name);
+        let cause = if self.target.auth_status().await == Some(true) {
+            format!(
+                "the role guest may read it in {target}\ndelete or restrict that role, and log in as root"
+            )
+        } else {
+            format!(
+                "authentication is disabled in {target}\n\
+                 add the user root there, run `callboard auth enable`, and log in to both clusters"
+            )
+        };
+        let needed = if self.needs_certificate { "certificate" } else { "login" };
+        let message = format!(
+            "{path} requires a {needed} in {source}, but {cause}\n\
+             --allow-anonymous-access copies the keys anyway"
+        );
+        Err(V2Error::Rejected { code: 0, message })
+    }
 }
 
 fn keys(tree: &Tree) -> impl Iterator<Item = &String> {

@@ -464,6 +464,9 @@ impl Migration<'_> {
     async fn write(&self, path: &str, node: &TreeNode, is_update: bool) -> Result<(), V2Error> {
         if node.value.is_some() {
             self.exclusions.check_key(path).await?;
+            if let Some(guard) = &self.publication {
+                Box::pin(guard.check_key(path)).await?;
+            }
         }
         let (target, ttl) = (self.target, node.ttl.map(|ttl| ttl.to_string()));
         let form = |is_update: bool| {

@@ -28,7 +28,7 @@ use tokio::{sync::Notify, time::timeout};
 use self::{
     copies::Copies,
     directories::SourcePaths,
-    exclusions::{Exclusions, check_target_is_protected},
+    exclusions::{Exclusions, PublicationGuard},
 };
 use crate::{
     args::OldClusterArgs,
@@ -103,6 +103,10 @@ struct Migration<'a> {
     source_paths: RefCell<SourcePaths>,
     copies: RefCell<Copies>,
     exclusions: Exclusions<'a>,
+    /// `None` if `exclusions` protects the keys, or if they may become public.
+    publication: Option<PublicationGuard<'a>>,
+    /// The old and the new cluster, if `migrate` records there whether `--reverse` may continue.
+    recording_clusters: Option<[&'a V3Cluster<'a>; 2]>,
     /// Whether data that cannot be copied causes only a warning.
     allows_incomplete: bool,
     /// The paths that the user has been warned about.
@@ -192,12 +196,16 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         let source = Remote::new(if args.reverse { &new_v3 } else { &old_v3 });
         cutover = Stored::read(&source).await?.cutover_revision();
     }
-    let mut exclusions = Exclusions::default();
+    let (mut exclusions, mut publication) = (Exclusions::default(), None);
     if args.reverse && !old_v3.is_callboard {
         let trees = (read_tree(&new, &hidden).await?, read_tree(&old, &hidden).await?);
         exclusions = Exclusions::read((&new, &trees.0), (&old, &trees.1)).await?;
     } else if !args.allow_anonymous_access {
-        check_target_is_protected(source, target, &hidden).await?;
+        let (from, to) = if args.reverse { (&new_v3, &old_v3) } else { (&old_v3, &new_v3) };
+        let needs_certificate = connection::requires_certificate(from).await
+            && !connection::requires_certificate(to).await;
+        let guard = PublicationGuard::new(source, target, needs_certificate);
+        publication.insert(guard).check_all(&hidden).await?;
     }
     let migration = Migration {
         context,
@@ -211,6 +219,9 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         source_paths: RefCell::default(),
         copies: RefCell::default(),
         exclusions,
+        publication,
+        recording_clusters: (args.reverse && state.is_new_active.is_some())
+            .then_some([&old_v3, &new_v3]),
         allows_incomplete: args.allow_incomplete,
         warned_paths: RefCell::default(),
         cutover,
@@ -332,8 +343,18 @@ impl Migration<'_> {
         Ok(self.follow(position, backlog).await?)
     }
 
-    /// Fails if `--reverse` has recorded that clients use the new cluster.
+    /// Fails if `--reverse` or a rollback has recorded that clients use the target.
     async fn check_phase(&self) -> Result<(), V2Error> {
+        if let Some([old, new]) = self.recording_clusters {
+            let state = Box::pin(State::read(&Remote::new(old), &Remote::new(new))).await;
+            let state =
+                state.map_err(|error| V2Error::NoResponse(CommandError::from(error).message))?;
+            if state.is_new_active == Some(false) {
+                let message =
+                    "`migrate` has switched the clients back to the old cluster".to_owned();
+                return Err(V2Error::Rejected { code: 0, message });
+            }
+        }
         let is_reversed = |marker: Response| marker.node.value == REVERSED;
         if self.is_reverse || !self.target.get(MARKER).await?.is_some_and(is_reversed) {
             return Ok(());

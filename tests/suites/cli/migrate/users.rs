@@ -2,7 +2,11 @@
 
 use std::fs;
 
-use test_support::http::{Client, Request};
+use test_support::{
+    clock::poll,
+    http::{Client, Request},
+    process::WAIT,
+};
 
 use super::clusters::{Clusters, Side};
 
@@ -47,6 +51,24 @@ fn keys_that_require_a_login_are_not_copied_to_an_open_cluster() {
     repeated.exits(0, &["authentication is now enabled"]);
     service.exits(0, &[]);
     assert!(can_log_in(&clusters.new_side(), "ann:old"));
+}
+
+#[test]
+fn replication_stops_once_only_the_source_requires_a_login() {
+    let clusters = Clusters::start();
+    add_users(&clusters.old());
+    let service = clusters.migrate("--from-user=root:old").in_sync();
+    clusters.old().ok("auth enable");
+    // A check of the protection is valid for a moment.
+    let mut count = 0;
+    let has_stopped = || {
+        count += 1;
+        clusters.old().ok(&format!("put secret {count} --user=root:old"));
+        service.log().contains("require a login").then_some(())
+    };
+    poll(WAIT, has_stopped).expect("the replication stops");
+    service.exits(1, &["require a login", "--allow-anonymous-access"]);
+    assert_ne!(clusters.new_side().ok("get secret"), format!("secret\n{count}\n"));
 }
 
 #[test]

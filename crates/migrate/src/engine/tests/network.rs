@@ -246,6 +246,10 @@ impl AccountSync for ProcessState {
         Ok(())
     }
 
+    async fn check_protection(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn copy(&self, _: bool) -> Result<(), Error> {
         let (source, target) = self.models();
         target.borrow_mut().accounts = source.borrow().accounts;
