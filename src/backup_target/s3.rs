@@ -66,7 +66,7 @@ impl Bucket {
         check_printable("the bucket name", name)?;
         Ok(Bucket {
             files: FilesInUse::None,
-            store: client(name, &aws.without_files(), None)?,
+            store: client(name, &aws.without_files(), FileCredentials::find(aws))?,
             // This comes after the errors, because a runtime cannot be dropped within another.
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
             name: name.to_owned(),
@@ -100,7 +100,7 @@ impl Bucket {
 
 /// Fails if the AWS files have a fault that would fail every request.
 pub(super) fn check_files(aws: &AwsEnvironment) -> io::Result<()> {
-    client("bucket", aws, None).map(drop)
+    client("bucket", aws, FileCredentials::find(aws)).map(drop)
 }
 
 /// Like [`AmazonS3Builder::from_env`], but without a checksum algorithm, which could not be unset.

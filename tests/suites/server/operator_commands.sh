@@ -58,7 +58,7 @@ host_from_setup() {
     exits 1 on_host callboard status --endpoints 127.0.0.1:2379
     exits 1 as_user callboard status; has 'with sudo'
     exits 1 as_user callboard doctor; has 'with sudo'; lacks restart
-    exits 2 as_user callboard top; has 'with sudo'
+    exits 1 as_user callboard top; has 'with sudo'
 
     crash $!
     exits 1 on_host callboard doctor; has n3; lacks server.key

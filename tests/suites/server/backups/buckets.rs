@@ -68,7 +68,7 @@ fn real_bucket_takes_multipart_uploads_from_successive_leaders() {
     let output = backup(&["list", "--from", &target], &with_line_breaks);
     assert!(output.status.success(), "{}", text(&output));
     let latin1 = dir.path().join("latin1");
-    std::fs::write(&latin1, b"[default]\nregion = caf\xe9\n").unwrap();
+    std::fs::write(&latin1, b"[profile test]\nregion = caf\xe9\n").unwrap();
     for (name, value, cause) in [
         ("AWS_CONFIG_FILE", latin1.to_str().unwrap(), "line 2 is not valid UTF-8"),
         ("AWS_CA_BUNDLE", "", "ertificate"),
