@@ -207,6 +207,19 @@ tests:
           - {labels: '{alertname="CallboardUnhealthy",severity="critical"}', value: 1}
           - {labels: '{alertname="CallboardWritesFail",severity="warning"}', value: 1}
 
+  - name: requests fail only while a member restarts
+    interval: 1m
+    input_series:
+      - {series: 'callboard_build_info{job="callboard",instance="n1"}', values: "1x30"}
+      - {series: 'up{job="callboard",instance="n1"}', values: "1x10 0 1x18"}
+      - {series: 'process_start_time_seconds{job="callboard",instance="n1"}', values: "0x10 stale 690x18"}
+      - {series: 'callboard_http_v2_requests_total{job="callboard",instance="n1",kind="write",code="200"}', values: "0+100x10 stale 0+100x18"}
+      - {series: 'callboard_http_v2_requests_total{job="callboard",instance="n1",kind="refused",code="5xx"}', values: "0x9 50 stale 50x18"}
+    promql_expr_test:
+      - expr: max_over_time(ALERTS{alertname="CallboardRequestsFail",alertstate="firing"}[30m])
+        eval_time: 30m
+        exp_samples: []
+
   - name: requests are rejected
     interval: 1m
     input_series:

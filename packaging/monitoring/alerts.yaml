@@ -200,19 +200,25 @@ groups:
           command: "callboard top"
       - alert: CallboardRequestsFail
         # Client errors and cancellations are excluded. The first term covers v3, the second v2.
+        # A member rejects requests while it stops or starts, and the clients then use another one.
         expr: |
           (
-            sum by (job, instance) (increase(grpc_server_handled_total{grpc_code=~"ResourceExhausted|Unavailable|Internal|DataLoss"}[5m])) >= 10
-          ) / sum by (job, instance) (increase(grpc_server_handled_total[5m])) > 0.01
-            and on (job) callboard_build_info
-          or
-          (
-            sum by (job, instance) (increase(callboard_http_v2_requests_total{code="5xx"}[5m])) >= 10
-          ) / sum by (job, instance) (increase(callboard_http_v2_requests_total[5m])) > 0.01
+            (
+              sum by (job, instance) (increase(grpc_server_handled_total{grpc_code=~"ResourceExhausted|Unavailable|Internal|DataLoss"}[5m])) >= 10
+            ) / sum by (job, instance) (increase(grpc_server_handled_total[5m])) > 0.01
+              and on (job) callboard_build_info
+            or
+            (
+              sum by (job, instance) (increase(callboard_http_v2_requests_total{code="5xx"}[5m])) >= 10
+            ) / sum by (job, instance) (increase(callboard_http_v2_requests_total[5m])) > 0.01
+          )
+            unless on (job, instance) up == 0
+            unless on (job, instance) time() - process_start_time_seconds < 360
+        for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.instance }} are failing"
-          description: "In five minutes, at least ten requests and 1% of all requests failed."
+          description: "In five minutes, at least ten requests and 1% of all requests failed. The six minutes after a member has started are excluded."
           command: "callboard doctor"
       - alert: CallboardDiskFull
         expr: callboard_disk_full == 1
