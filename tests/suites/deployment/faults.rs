@@ -314,7 +314,7 @@ fn list_concurrently(member: usize) {
     });
 }
 
-/// Frees space as docs/out-of-space.md describes, once the watchers have caught up.
+/// Frees space as docs/troubleshooting.md describes, once the watchers have caught up.
 fn delete_and_compact(prefix: &str, member: usize) {
     expect("writes succeed", || try_sh(&format!("callboard del --prefix {prefix}")));
     let marker = history::mark(member);
