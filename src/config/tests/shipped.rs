@@ -1,5 +1,5 @@
-//! Tests of the files in `config/`, which must all load, and of the two that are generated from the
-//! option table: `config/callboard.toml` and `docs/ignored-options.md`.
+//! Tests of the files in `config/`, which must all load, and of the two texts that are generated
+//! from the option table: `config/callboard.toml` and the end of `docs/server-reference.md`.
 
 use super::super::settings::{Kind, SETTINGS, Section, Setting, SettingSupport};
 use super::*;
@@ -17,7 +17,7 @@ const HEAD: &str = "\
 # \"1h30m\".";
 
 const IGNORED_HEAD: &str = "\
-# Ignored options
+## Ignored options
 
 Callboard accepts the following etcd options, so you can leave them in a configuration that you bring
 from etcd. They accept any value and have no effect, and the member logs a notice for each one that
@@ -27,7 +27,7 @@ is set. [Options](options.md) lists the options that do have an effect.
 |---|---|";
 
 const GATES_HEAD: &str = "
-## Feature gates
+### Feature gates
 
 The member logs a notice for each of these gates that `feature-gates` enables. etcd's other gates
 concern only its implementation.
@@ -36,7 +36,7 @@ concern only its implementation.
 |---|---|";
 
 const UNSUPPORTED_HEAD: &str = "
-## Unsupported options
+### Unsupported options
 
 Any value but the default prevents startup, because you would be relying on a missing feature.
 
@@ -47,8 +47,8 @@ fn with_effect() -> impl Iterator<Item = &'static Setting> {
     SETTINGS.iter().filter(|setting| setting.support == SettingSupport::Used)
 }
 
-/// Generates `docs/ignored-options.md` from the option table, with one row for each reason.
-fn ignored_options_page() -> String {
+/// Generates the section "Ignored options" from the option table, with one row for each reason.
+fn ignored_options_section() -> String {
     let (mut ignored, mut unsupported) = (vec![IGNORED_HEAD.into()], vec![UNSUPPORTED_HEAD.into()]);
     for setting in SETTINGS {
         let (rows, reason): (&mut Vec<String>, _) = match setting.support {
@@ -147,7 +147,10 @@ fn literal(setting: &Setting) -> String {
 
 #[test]
 fn the_manual_lists_every_option_without_effect() {
-    assert_generated("docs/ignored-options.md", &ignored_options_page());
+    let page = include_str!("../../../docs/server-reference.md");
+    let (before, _) = page.split_once("## Ignored options\n").unwrap();
+    let section = ignored_options_section();
+    assert_generated("docs/server-reference.md", &format!("{before}{section}"));
 }
 
 #[test]
