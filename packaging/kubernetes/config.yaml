@@ -1,5 +1,5 @@
 # The members' configuration file, whose options override the variables in statefulset.yaml. Running
-# members apply mailbox sizes, limits and the log level. See docs/kubernetes-operations.md.
+# members apply mailbox sizes, limits and the log level. See docs/kubernetes.md.
 #
 # Do not turn this into a configMapGenerator: its changing name would restart the pods.
 apiVersion: v1

@@ -1,5 +1,5 @@
 # Restores a snapshot to a new volume for callboard-0. See "Restore a snapshot" in
-# docs/kubernetes-operations.md, whose command fills in the image and the name of the file.
+# docs/kubernetes.md, whose command fills in the image and the name of the file.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

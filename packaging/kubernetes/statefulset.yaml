@@ -154,5 +154,5 @@ spec:
         accessModes: [ReadWriteOnce]
         # Use a fast local disk or SSD, because every write waits for fsync. Without a
         # storageClassName, the default class is used. To change the size later, see "Enlarge the
-        # volumes" in docs/kubernetes-operations.md.
+        # volumes" in docs/kubernetes.md.
         resources: {requests: {storage: 8Gi}}
