@@ -1,29 +1,20 @@
-//! Runs the scripts of `docs/applications.md` against members that fail.
+//! Runs the scripts in `examples/python` against members that fail.
 
-use std::{
-    fs,
-    process::{Command, Stdio},
-};
+use std::process::{Command, Stdio};
 
-use tempfile::TempDir;
 use test_support::{
     fake::FakeEndpoint,
     process::{Process, WAIT},
     programs::require,
 };
 
-/// Runs Python code in a directory with the guide's scripts.
-fn start(members: &[&FakeEndpoint], code: &str) -> (Process, TempDir) {
-    let dir = tempfile::tempdir().unwrap();
-    for block in include_str!("../../../docs/applications.md").split("$ cat > ").skip(1) {
-        let (file, rest) = block.split_once(" <<'END'\n").unwrap();
-        fs::write(dir.path().join(file), rest.split_once("\nEND\n").unwrap().0).unwrap();
-    }
+/// Runs Python code in the directory of the scripts.
+fn start(members: &[&FakeEndpoint], code: &str) -> Process {
     let urls: Vec<_> = members.iter().map(|it| format!("http://{}", it.addr())).collect();
     let mut command = Command::new(require("python3"));
-    command.args(["-u", "-c", code]).current_dir(&dir).stdin(Stdio::null());
+    command.args(["-B", "-u", "-c", code]).current_dir("examples/python").stdin(Stdio::null());
     command.env("KV_URLS", urls.join(",")).env("no_proxy", "*");
-    (Process::spawn_piped(&mut command), dir)
+    Process::spawn_piped(&mut command)
 }
 
 #[test]
@@ -36,7 +27,7 @@ def read():
 for _ in range(2):
     threading.Thread(target=read).start()";
     let (lost, healthy) = (FakeEndpoint::new(), FakeEndpoint::new());
-    let (script, _dir) = start(&[&lost, &healthy], CODE);
+    let script = start(&[&lost, &healthy], CODE);
     for request in [lost.next(), lost.next()] {
         request.respond("503 Service Unavailable", "");
         assert_eq!(script.next_line(WAIT).as_deref(), Some("503"));
