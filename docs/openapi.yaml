@@ -5,7 +5,8 @@ info:
   description: >
     Reads and writes keys with plain HTTP requests, and checks the health of a member. docs/plain-http-reference.md
     explains the API with examples. This file does not cover the other HTTP APIs: see proto/rpc.proto for v3 over
-    JSON, and docs/v2-api.md for v2. Every path responds with 403 to a cross-origin request that `cors` does not allow.
+    JSON, and docs/api-coverage.md for v2. Every path responds with 403 to a cross-origin request that `cors` does not
+    allow.
 servers:
   - url: http://127.0.0.1:2379
 security:

@@ -188,8 +188,8 @@ fn the_manual_quotes_only_messages_and_options_that_exist() {
     let pages = ["docs", "README.md", "ARCHITECTURE.md", "SECURITY.md"].map(files).concat();
     assert!(pages.len() > 10, "the manual was not found");
     let mut unknown = Vec::new();
-    // These pages describe tests, with their variables and events.
-    let about_tests = ["compatible-clients.md", "simulation.md"];
+    // This page describes tests, with their variables and events.
+    let about_tests = ["simulation.md"];
     for path in pages.iter().filter(|path| !about_tests.iter().any(|page| path.ends_with(page))) {
         let found = code.check_page(&fs::read_to_string(path).unwrap());
         unknown.extend(found.iter().map(|quotation| format!("{}: {quotation}", path.display())));

@@ -9,7 +9,6 @@ pub const HAPROXY_PROXY: &str = include_str!("../../../examples/proxies/haproxy.
 pub fn documented(text: &str) -> String {
     let pages = [
         include_str!("../../../docs/service-discovery.md"),
-        include_str!("../../../docs/dns.md"),
         include_str!("../../../docs/load-balancers.md"),
         include_str!("../../../docs/plain-http.md"),
         include_str!("../../../docs/watch-keys.md"),

@@ -30,7 +30,7 @@ EXCEPTIONS = [
         "etcdctl-v2 python-etcd node-etcd",
         "watch",
         "A v2 long poll returns one event, so these clients stop or skip keys at "
-        "[error 401](../../../docs/v2-api.md#v2-long-polls). In etcd, a transaction cannot change v2 "
+        "[error 401](../../../docs/api-coverage.md#v2-long-polls). In etcd, a transaction cannot change v2 "
         "keys",
     ),
     Exemption(

@@ -15,7 +15,7 @@ from events import EVENTS
 from expectations import EXCEPTIONS, required, table_errors
 
 PAGE = ROOT / "tests/suites/real_clients/results.md"
-MANUAL = ROOT / "docs/compatible-clients.md"
+MANUAL = ROOT / "docs/etcd-clients.md"
 
 
 def quote(names):

@@ -1,4 +1,4 @@
-//! Services resolve through dnsmasq and unbound, configured as in docs/dns.md.
+//! Services resolve through dnsmasq and unbound, configured as in docs/service-discovery.md.
 
 use std::net::SocketAddr;
 
