@@ -14,7 +14,7 @@ use crate::support::{
 
 const VALUE_BYTES: usize = 3000;
 
-/// Follows docs/migrate-cluster.md, with open watches on every member. One follower is
+/// Follows docs/migrate-in-place.md, with open watches on every member. One follower is
 /// switched and falls behind; then the other two are killed and switched together. Measures the time
 /// from the kill until a put has succeeded through each member.
 pub async fn cluster(bench: &mut Bench, etcd: &Program) {
