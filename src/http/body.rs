@@ -55,11 +55,15 @@ impl FromRequest for RequestBody {
     type Future = Ready<Result<RequestBody, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(Ok(RequestBody(request.clone())))
+        ready(Ok(RequestBody::of(request)))
     }
 }
 
 impl RequestBody {
+    pub fn of(request: &HttpRequest) -> RequestBody {
+        RequestBody(request.clone())
+    }
+
     /// Returns the stream of chunks, and its declared length.
     pub fn take(self) -> (Payload, Option<u64>) {
         let payload = self.0.extensions_mut().remove::<Payload>();

@@ -12,7 +12,7 @@ use std::{
 };
 
 use actix_web::{
-    HttpMessage as _, HttpRequest, HttpResponse,
+    HttpRequest, HttpResponse,
     body::{BodySize, MessageBody as _},
     dev::{RequestHead, ResponseHead},
     http::{ConnectionType, StatusCode, header::USER_AGENT},
@@ -20,7 +20,7 @@ use actix_web::{
 use tokio::time::{Instant, sleep};
 
 use super::response::{self, ApiResponse};
-use crate::service::load::connection::TrackedConnection;
+use crate::service::load::{connection::TrackedConnection, trace};
 
 /// How long a request waits for an event after the client has half-closed the connection. Most such
 /// clients are gone; the rest receive the events that already exist.
@@ -42,18 +42,17 @@ pub fn needs_clean_end(request: &RequestHead) -> bool {
     request.headers.get(USER_AGENT).is_some_and(|it| it.as_bytes().starts_with(b"Go-http-client/"))
 }
 
-/// Marks a request that has waited for an event, and so is never slow.
-pub struct AwaitedEvent;
-
 /// Runs a handler whose response or body waits for an event that may never occur. It ends if the
 /// client has half-closed the connection, which releases its resources as a disconnection would.
 pub async fn await_event(
     request: &HttpRequest,
-    handler: Pin<&mut impl Future<Output = ApiResponse>>,
+    mut handler: Pin<&mut impl Future<Output = ApiResponse>>,
 ) -> HttpResponse {
-    request.extensions_mut().insert(AwaitedEvent);
+    trace::set_awaits_event();
     let response = match ConnectionState::of(request) {
-        Some(connection) => Rc::clone(connection).until_half_closed(handler).await,
+        Some(connection) => {
+            poll_fn(Rc::clone(connection).unless_half_closed(|cx| handler.as_mut().poll(cx))).await
+        }
         None => Some(handler.await),
     };
     let no_event = || response::message(StatusCode::REQUEST_TIMEOUT, NO_EVENT.as_bytes());
@@ -62,13 +61,14 @@ pub async fn await_event(
 
 /// Like [`await_event`], for a response of which only the body waits.
 pub fn stream_events(request: &HttpRequest, response: ApiResponse) -> HttpResponse {
-    response.map_body(|_, mut body| match ConnectionState::of(request) {
-        Some(connection) if !body.is_whole() => {
+    let connection = (!response.body().is_whole()).then(|| ConnectionState::of(request)).flatten();
+    response.map_body(|_, mut body| match connection {
+        Some(connection) => {
             let chunk = move |cx: &mut Context<'_>| response::poll_chunk(&mut body, cx);
             let mut chunk = Rc::clone(connection).unless_half_closed(chunk);
-            response::body_fn(BodySize::Stream, move |cx| chunk(cx).map(Option::flatten))
+            response::body_fn(BodySize::Stream, move |cx| chunk(cx).map(Option::flatten)).boxed()
         }
-        _ => body.boxed(),
+        None => body.boxed(),
     })
 }
 

@@ -8,10 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use actix_web::{
-    Error, FromRequest, HttpMessage as _, HttpRequest, dev::Payload,
-    error::ErrorInternalServerError,
-};
+use actix_web::{FromRequest, HttpMessage as _, HttpRequest, dev::Payload};
 
 use super::connection::ConnectionState;
 use crate::{
@@ -50,6 +47,12 @@ pub struct ConnectionContext {
 }
 
 impl ConnectionContext {
+    /// Returns the context of a request to a member.
+    pub fn of(request: &HttpRequest) -> ConnectionContext {
+        let worker: &WorkerContext = request.app_data().expect("the application has the context");
+        worker.on(tracked_connection(request).expect("both transports track their connections"))
+    }
+
     pub fn connection(&self) -> ConnectionId {
         self.tracked.id
     }
@@ -68,13 +71,11 @@ impl Deref for ConnectionContext {
 }
 
 impl FromRequest for ConnectionContext {
-    type Error = Error;
-    type Future = Ready<Result<ConnectionContext, Error>>;
+    type Error = !;
+    type Future = Ready<Result<ConnectionContext, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let parts = request.app_data::<WorkerContext>().zip(tracked_connection(request));
-        let context = parts.map(|(worker, tracked)| worker.on(tracked));
-        ready(context.ok_or_else(|| ErrorInternalServerError("the request has no connection")))
+        ready(Ok(ConnectionContext::of(request)))
     }
 }
 

@@ -73,15 +73,18 @@ impl Challenge {
     }
 }
 
-/// Extracts the credentials of a `/v2` request.
+/// Returns the credentials of a `/v2` request.
+pub fn v2_credentials(request: &HttpRequest) -> Credentials {
+    let remote = request.peer_addr().map(|peer| peer.ip());
+    Credentials { authorization: authorization(request), remote, certificate: common_name(request) }
+}
+
 impl FromRequest for Credentials {
     type Error = !;
     type Future = Ready<Result<Credentials, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        let authorization = authorization(request);
-        let remote = request.peer_addr().map(|peer| peer.ip());
-        ready(Ok(Credentials { authorization, remote, certificate: common_name(request) }))
+        ready(Ok(v2_credentials(request)))
     }
 }
 

@@ -36,7 +36,7 @@ pub fn direct_body(
     let mut left = match body.size() {
         // actix-http discards the body, but waits for its end before it serves the next request.
         BodySize::Stream if method == Method::HEAD => {
-            return body_fn(BodySize::Stream, |_| Poll::Ready(None));
+            return body_fn(BodySize::Stream, |_| Poll::Ready(None)).boxed();
         }
         _ if method == Method::HEAD => return body.boxed(),
         BodySize::Sized(len) if len > COPIED_BYTES_MAX as u64 => {
@@ -90,4 +90,5 @@ pub fn direct_body(
         connection.unsent.replace(Some(Box::new(start.chain(chunk).chain(end))));
         Poll::Pending
     })
+    .boxed()
 }

@@ -2,6 +2,7 @@
 //! conditions that end a poll.
 
 use std::{
+    cell::RefCell,
     pin::{Pin, pin},
     time::Duration,
 };
@@ -12,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     availability,
-    response::{self, ApiResponse},
+    response::{self, ApiResponse, LastValue},
     v3::error::RpcError,
 };
 use crate::{
@@ -26,6 +27,15 @@ use crate::{
 
 /// The header with the store's revision at the time of a response.
 pub const REVISION: HeaderName = HeaderName::from_static("callboard-revision");
+
+/// Sets the [`REVISION`] header.
+pub fn set_revision(response: &mut ApiResponse, revision: u64) {
+    thread_local! {
+        static LAST: RefCell<LastValue> = RefCell::default();
+    }
+    let value = LAST.with_borrow_mut(|last| last.get(revision, u64::into));
+    response.headers_mut().insert(REVISION, value);
+}
 
 pub const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const TIMEOUT_MAX: Duration = Duration::from_mins(10);
@@ -43,9 +53,11 @@ pub fn parse_timeout(value: &[u8]) -> Result<Duration, InvalidTimeout> {
 
 /// Parses a number of seconds (`30`, `1.5`) or a duration with units (`30s`, `1m30s`).
 pub fn parse_seconds_or_duration(value: &[u8]) -> Option<Duration> {
-    let text = std::str::from_utf8(value).ok()?.trim().to_ascii_lowercase();
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    parse_duration(&if is_number { text + "s" } else { text })
+    let text = std::str::from_utf8(value).ok()?.trim();
+    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        return parse_duration(&format!("{text}s"));
+    }
+    parse_duration(text).or_else(|| parse_duration(&text.to_ascii_lowercase()))
 }
 
 /// The time limit of one long poll.
@@ -134,7 +146,7 @@ impl Drop for PollPermit<'_> {
 /// Builds the response to a poll that timed out: nothing has changed up to `revision`.
 pub fn timed_out(revision: i64) -> ApiResponse {
     let mut response = response::empty(StatusCode::NO_CONTENT);
-    response::set_number(&mut response, &REVISION, revision as u64);
+    set_revision(&mut response, revision as u64);
     response
 }
 

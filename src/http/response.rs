@@ -7,7 +7,7 @@ use std::{
 
 use actix_web::{
     HttpResponse,
-    body::{BodySize, BoxBody, MessageBody},
+    body::{BodySize, MessageBody},
     http::{
         StatusCode,
         header::{self, HeaderName, HeaderValue},
@@ -97,7 +97,7 @@ impl MessageBody for ApiBody {
 pub fn body_fn(
     size: BodySize,
     poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Chunk>> + Unpin + 'static,
-) -> BoxBody {
+) -> impl MessageBody + Unpin {
     struct BodyFn<F>(BodySize, F);
     impl<F: FnMut(&mut Context<'_>) -> Poll<Option<Chunk>> + Unpin> MessageBody for BodyFn<F> {
         type Error = Interrupted;
@@ -110,7 +110,7 @@ pub fn body_fn(
             (self.1)(cx)
         }
     }
-    BoxBody::new(BodyFn(size, poll))
+    BodyFn(size, poll)
 }
 
 /// Polls a body for its next chunk.
@@ -207,8 +207,8 @@ pub fn message(status: StatusCode, text: &[u8]) -> ApiResponse {
 }
 
 /// Adds a header. The value must be visible ASCII.
-pub fn set_header(response: &mut ApiResponse, name: &HeaderName, value: Vec<u8>) {
-    if let Ok(value) = HeaderValue::from_maybe_shared(Bytes::from(value)) {
+pub fn set_header(response: &mut ApiResponse, name: &HeaderName, value: impl Into<Bytes>) {
+    if let Ok(value) = HeaderValue::from_maybe_shared(value.into()) {
         response.headers_mut().insert(name.clone(), value);
     }
 }
@@ -216,4 +216,16 @@ pub fn set_header(response: &mut ApiResponse, name: &HeaderName, value: Vec<u8>)
 /// Adds a header with a numeric value.
 pub fn set_number(response: &mut ApiResponse, name: &HeaderName, number: u64) {
     response.headers_mut().insert(name.clone(), number.into());
+}
+
+/// Caches a header's most recent number and its formatted value. Most responses repeat it and so
+/// avoid an allocation.
+#[derive(Default)]
+pub struct LastValue(Option<(u64, HeaderValue)>);
+
+impl LastValue {
+    pub fn get(&mut self, number: u64, format: fn(u64) -> HeaderValue) -> HeaderValue {
+        self.0.take_if(|(last, _)| *last != number);
+        self.0.get_or_insert_with(|| (number, format(number))).1.clone()
+    }
 }

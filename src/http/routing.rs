@@ -1,12 +1,15 @@
 //! What the APIs use to declare their routes, and to read a request's path.
 //!
 //! Keys are arbitrary bytes, which actix-web's path parameters cannot hold. An API for keys is
-//! therefore a scope with one handler, which calls [`path_tail`].
+//! therefore a [`Prefix`] with one handler, which calls [`path_tail`].
 
 use std::{borrow::Cow, sync::Arc};
 
 use actix_web::{
-    FromRequest, Handler, HttpRequest, Resource, Responder, Route,
+    Error, FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder, Route,
+    dev::{
+        AppService, HttpServiceFactory, ResourceDef, ServiceRequest, ServiceResponse, fn_service,
+    },
     http::{
         Method, StatusCode,
         header::{self, HeaderValue},
@@ -22,6 +25,28 @@ use crate::service::ApiContext;
 
 /// The extractor for the member's context.
 pub type Api = web::Data<ApiContext>;
+
+/// One handler for a path and everything below it. A scope with a default route does the same, but
+/// allocates three futures for each request instead of one.
+pub struct Prefix<H>(pub &'static str, pub H);
+
+impl<H> HttpServiceFactory for Prefix<H>
+where
+    H: AsyncFn(&HttpRequest) -> HttpResponse + Copy + 'static,
+{
+    fn register(self, config: &mut AppService) {
+        let Prefix(path, handler) = self;
+        let service = fn_service(move |request: ServiceRequest| {
+            // The middleware has moved the body to the extensions.
+            let (request, _) = request.into_parts();
+            async move {
+                let response = handler(&request).await;
+                Ok::<_, Error>(ServiceResponse::new(request, response))
+            }
+        });
+        config.register_service(ResourceDef::root_prefix(path), None, service, None);
+    }
+}
 
 /// Returns the member's context, without the reference counting of [`Api`].
 pub fn api_of(request: &HttpRequest) -> &Arc<ApiContext> {

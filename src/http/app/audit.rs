@@ -1,7 +1,7 @@
 //! Records HTTP requests and failed TLS handshakes in the audit log.
 //!
 //! Every request passes through one of two points: the RPC table ([`crate::http::v3::methods`]) for
-//! gRPC and the gateway, or the middleware [`record`] for other HTTP paths, which are recorded
+//! gRPC and the gateway, or [`HttpAuditGuard`] for other HTTP paths, which are recorded
 //! by method and status. New handlers are therefore audited automatically.
 //!
 //! If the client disconnects before the response, the request is recorded as `abandoned`: it may
@@ -10,11 +10,9 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use actix_web::{
-    Error, HttpRequest,
-    body::BoxBody,
-    dev::{ServiceRequest, ServiceResponse},
+    HttpRequest,
+    dev::ServiceResponse,
     http::{Method, StatusCode, header::HeaderName},
-    middleware::Next,
 };
 
 use crate::{
@@ -33,21 +31,8 @@ use crate::{
     },
 };
 
-/// Records a request, unless it is a probe or has no route.
-pub async fn record(
-    request: ServiceRequest,
-    next: Next<BoxBody>,
-) -> Result<ServiceResponse, Error> {
-    let guard = HttpAuditGuard::new(request.request());
-    let response = next.call(request).await?;
-    if let Some(guard) = guard {
-        guard.record_response(&response);
-    }
-    Ok(response)
-}
-
 /// Records an HTTP request when it completes or is dropped.
-struct HttpAuditGuard {
+pub struct HttpAuditGuard {
     api: Arc<ApiContext>,
     operation: AuditedOperation,
     /// The request's token, certificate and address.
@@ -59,9 +44,11 @@ struct HttpAuditGuard {
 }
 
 impl HttpAuditGuard {
-    /// Starts recording a request. Returns `None` for probes and gateway RPCs.
-    fn new(request: &HttpRequest) -> Option<HttpAuditGuard> {
-        let (api, path) = (api_of(request), &*decoded_path(request));
+    /// Starts recording a request. Returns `None` without an audit log, and for probes and gateway RPCs.
+    pub fn start(request: &HttpRequest) -> Option<Box<HttpAuditGuard>> {
+        let api = api_of(request);
+        api.monitoring.audit.as_ref()?;
+        let path = &*decoded_path(request);
         if gateway::is_gateway(path) || probes::is_probe(request) {
             return None;
         }
@@ -87,7 +74,7 @@ impl HttpAuditGuard {
         if guard.operation.is_logged {
             guard.user = Some(guard.user_name()); // the request itself may change the users
         }
-        Some(guard)
+        Some(Box::new(guard))
     }
 
     /// Returns the user named in the request, falling back to the owner of its token or
@@ -97,7 +84,8 @@ impl HttpAuditGuard {
         self.user.clone().unwrap_or_else(by_credentials)
     }
 
-    fn record_response(mut self, response: &ServiceResponse) {
+    /// Records the request, unless it has no route.
+    pub fn record_response(mut self, response: &ServiceResponse) {
         self.is_recorded = true;
         let status = response.status();
         let has_route = matched_len(response.request()) > 0;

@@ -1,19 +1,17 @@
-//! The middleware that responds to a request instead of its handler. The checks run in the same order
+//! The checks that respond to a request instead of its handler. They run in the same order
 //! as in etcd: the origin, the target, the host name, OPTIONS, and a path that is not canonical.
 
 use actix_router::Quoter;
 use actix_web::{
-    Error, HttpMessage as _, HttpRequest,
-    body::MessageBody,
-    dev::{ServiceRequest, ServiceResponse},
+    HttpMessage as _, HttpRequest, HttpResponse,
+    dev::ServiceRequest,
     http::{ConnectionType, Method, StatusCode, Uri},
-    middleware::Next,
 };
 
 use crate::{
     http::{
         caching,
-        cors::{self, Cors, HasCertificate},
+        cors::{self, AllowedOrigin, Cors, HasCertificate},
         host_names::{self, HostPolicy},
         path, probes,
         response::{self, ApiResponse},
@@ -24,35 +22,40 @@ use crate::{
     service::auth::guest,
 };
 
-/// Checks a request, and adds the cross-origin and caching headers to whatever response it gets.
-pub async fn check(
-    mut request: ServiceRequest,
-    next: Next<impl MessageBody + 'static>,
-) -> Result<ServiceResponse, Error> {
+fn cors_of(request: &HttpRequest) -> &Cors {
+    request.app_data().expect("the application has the policy")
+}
+
+/// Returns the origin that may read the response.
+pub fn allowed_origin(request: &HttpRequest) -> Option<AllowedOrigin> {
+    cors_of(request).allowed(request.head())
+}
+
+/// Adds the cross-origin and caching headers to a response.
+pub fn add_headers(
+    request: &HttpRequest,
+    response: &mut HttpResponse,
+    allowed_origin: Option<AllowedOrigin>,
+) {
+    let is_like_etcd = !rest::is_key(request.path().as_bytes());
+    cors::allow(response.headers_mut(), allowed_origin, is_like_etcd);
+    caching::set_cache_control(response.headers_mut(), request.query_string());
+}
+
+/// Returns the response to a request that must not reach a handler. Prepares any other for the router.
+pub fn early_response(request: &mut ServiceRequest) -> Option<ApiResponse> {
     if request.path().contains('%') {
         // As in etcd, an escaped slash separates segments too. Some clients escape a whole key.
         let uri = request.uri().clone();
         request.match_info_mut().get_mut().update_with_quoter(&uri, &Quoter::new(b"", b""));
     }
-    let cors = request.app_data::<Cors>().expect("the application has the policy");
-    let allowed_origin = cors.allowed(request.head());
-    let response = match early_response(request.request(), cors) {
-        Some(response) => request.into_response(response.map_into_boxed_body()),
-        None => next.call(request).await?.map_into_boxed_body(),
-    };
-    let (request, mut response) = response.into_parts();
-    cors::allow(response.headers_mut(), allowed_origin);
-    caching::set_cache_control(response.headers_mut(), request.query_string());
-    Ok(ServiceResponse::new(request, response))
-}
-
-fn early_response(request: &HttpRequest, cors: &Cors) -> Option<ApiResponse> {
+    let request = request.request();
     let api = api_of(request);
     let has_certificate = || {
         request.conn_data::<HasCertificate>().is_some()
             || request.extensions().contains::<HasCertificate>()
     };
-    if let Err(error) = cors.check_http(request.head(), has_certificate) {
+    if let Err(error) = cors_of(request).check_http(request.head(), has_certificate) {
         return Some(response::error_text(StatusCode::FORBIDDEN, format!("{error}\n")));
     }
     if let Err(error) = api.require_certificate_or_auth(has_certificate)

@@ -1,15 +1,14 @@
-//! The middleware that keeps an HTTP/1 connection usable: it discards the request bodies that no
+//! Keeps an HTTP/1 connection usable: discards the request bodies that no
 //! handler has read, and tells the connection's stream about each response. On a member without a
 //! leader, a failure releases the connection instead.
 
 use std::mem;
 
 use actix_web::{
-    Error, HttpMessage as _,
-    body::{BodySize, BoxBody, MessageBody as _},
-    dev::{Payload, ServiceRequest, ServiceResponse},
+    HttpMessage as _, HttpRequest, HttpResponse,
+    body::{BodySize, MessageBody as _},
+    dev::{Payload, ServiceRequest},
     http::{ConnectionType, Version},
-    middleware::Next,
 };
 
 use crate::{
@@ -24,14 +23,18 @@ use crate::{
     },
 };
 
-/// Keeps the body for [`body::RequestBody`], and adapts the response to the connection.
-pub async fn deliver(
-    mut request: ServiceRequest,
-    next: Next<BoxBody>,
-) -> Result<ServiceResponse, Error> {
-    if request.query_string().contains("wait") && !request.path().starts_with(v2::keys::SCOPE) {
-        // The request lives as long as its poll, and actix-web reserves 6 kB for the headers.
-        // A v2 poll waits in its response body, without the request.
+/// The capacity up to which the table of headers is too small to be worth a copy.
+const SMALL_HEADERS_CAPACITY: usize = 7;
+
+/// Keeps the body for [`body::RequestBody`]. Returns whether there is one.
+pub fn prepare(request: &mut ServiceRequest) -> bool {
+    // The request lives as long as its poll, and actix-web reserves 6 kB for the headers. It reuses the
+    // smaller table for later requests. A v2 poll waits in its response body, without the request.
+    let (capacity, len) = (request.headers().capacity(), request.headers().len_keys());
+    if capacity > SMALL_HEADERS_CAPACITY.max(2 * len)
+        && request.query_string().contains("wait")
+        && !request.path().starts_with(v2::keys::SCOPE)
+    {
         let headers = &mut request.head_mut().headers;
         *headers = mem::take(headers).into_iter().collect();
     }
@@ -40,21 +43,29 @@ pub async fn deliver(
     if has_body {
         request.extensions_mut().insert(payload);
     }
-    let (request, mut response) = next.call(request).await?.into_parts();
+    has_body
+}
+
+/// Returns a future that discards the request's body, if no handler has taken it.
+pub fn discard_unread_body(request: &HttpRequest) -> Option<impl Future<Output = ()> + use<>> {
+    // With HTTP/2, the bridge discards an unread body after the response.
+    ConnectionState::of(request)?;
+    let unread = request.extensions_mut().remove::<Payload>()?;
+    // A WebSocket request is unbounded, so its connection is closed after the response.
+    let is_bounded = !websocket::is_wanted(request.head());
+    is_bounded.then(|| body::discard(unread, body::declared_len(request.head())))
+}
+
+/// Announces a response to its connection, and makes it the last one where that is necessary.
+pub fn adapt_to_connection(request: &HttpRequest, response: &mut HttpResponse) {
     if response.status().is_server_error()
-        && api_of(&request).published.freshness.state() != FreshnessState::Current
+        && api_of(request).published.freshness.state() != FreshnessState::Current
         && is_for_data(request.path())
     {
         // Behind a balancer of connections, the client would otherwise stay on this member.
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
-    // With HTTP/2, the bridge discards an unread body after the response.
-    if let Some(connection) = ConnectionState::of(&request) {
-        // A WebSocket request is unbounded, so its connection is closed after the response.
-        let unread = has_body.then(|| request.extensions_mut().remove::<Payload>()).flatten();
-        if let Some(unread) = unread.filter(|_| !websocket::is_wanted(request.head())) {
-            Box::pin(body::discard(unread, body::declared_len(request.head()))).await;
-        }
+    if let Some(connection) = ConnectionState::of(request) {
         let is_whole = response.body().size() != BodySize::Stream;
         connection.count_response(is_whole);
         if is_whole && connection.is_in_body() {
@@ -64,7 +75,6 @@ pub async fn deliver(
             end_with_connection(response.head_mut());
         }
     }
-    Ok(ServiceResponse::new(request, response))
 }
 
 /// Whether another member can serve this path just as well. Probes and statistics ask about this one.

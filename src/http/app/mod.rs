@@ -1,22 +1,25 @@
 //! The actix-web application, which serves everything on the client ports except gRPC.
 //!
-//! Each API declares its own routes. Before a request reaches one, it passes through [`tracking`],
-//! [`delivery`], [`checks`] and [`audit`].
+//! Each API declares its own routes. On its way to one and back, a request passes through the steps of
+//! [`tracking`], [`delivery`], [`checks`] and [`audit`]. They form a single middleware, because each further
+//! one would allocate a future that a long poll keeps while it waits.
 
 mod audit;
 mod checks;
 mod delivery;
 mod tracking;
 
-use std::sync::Arc;
+use std::{future::ready, pin::Pin, sync::Arc};
 
 use actix_web::{
     App, Error,
-    dev::{ServiceFactory, ServiceRequest, ServiceResponse},
-    middleware::{Condition, from_fn},
+    dev::{Service, ServiceFactory, ServiceRequest, ServiceResponse},
     web::{self, ServiceConfig},
 };
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+use tokio::time::Instant;
 
+use self::audit::HttpAuditGuard;
 pub(super) use self::audit::handshake_rejected;
 use super::{
     activity, api_set::ApiSet, cluster, context::WorkerContext, cors::Cors, gateway,
@@ -47,10 +50,44 @@ pub(super) fn app(
         .app_data(hosts)
         .configure(|config| routes(config, Parts::of(apis, &api.settings)))
         .default_service(web::to(async || response::not_found()))
-        .wrap(Condition::new(api.monitoring.audit.is_some(), from_fn(audit::record)))
-        .wrap(from_fn(checks::check))
-        .wrap(from_fn(delivery::deliver))
-        .wrap(from_fn(tracking::track))
+        .wrap_fn(serve)
+}
+
+type HandlerFuture = LocalBoxFuture<'static, Result<ServiceResponse, Error>>;
+
+/// Runs the steps before and after the handler that `router` selects.
+fn serve<S>(
+    mut request: ServiceRequest,
+    router: &S,
+) -> impl Future<Output = Result<ServiceResponse, Error>> + use<S>
+where
+    S: Service<ServiceRequest, Future = HandlerFuture>,
+{
+    let (mut trace, started) = (tracking::start(request.request()), Instant::now());
+    let has_body = delivery::prepare(&mut request);
+    let allowed_origin = checks::allowed_origin(request.request());
+    let (audit, mut handler) = trace.enter(|| match checks::early_response(&mut request) {
+        Some(response) => {
+            let response = request.into_response(response.map_into_boxed_body());
+            (None, ready(Ok(response)).boxed_local())
+        }
+        None => (HttpAuditGuard::start(request.request()), router.call(request)),
+    });
+    async move {
+        let response = trace.run(Pin::new(&mut handler)).await?;
+        drop(handler);
+        if let Some(audit) = audit {
+            trace.enter(|| audit.record_response(&response));
+        }
+        let (request, mut response) = response.into_parts();
+        if has_body && let Some(discard) = delivery::discard_unread_body(&request) {
+            trace.run(Box::pin(discard).as_mut()).await;
+        }
+        checks::add_headers(&request, &mut response, allowed_origin);
+        delivery::adapt_to_connection(&request, &mut response);
+        let response = tracking::finish(trace, started, &request, response);
+        Ok(ServiceResponse::new(request, response))
+    }
 }
 
 /// The parts of the application that a listener serves, besides the probes.

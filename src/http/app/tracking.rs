@@ -1,24 +1,22 @@
-//! The middleware that traces requests: it counts them for their clients, logs slow ones, and passes
+//! Traces requests: counts them for their clients, logs slow ones, and passes
 //! the receipts of watchers to the connection along with the response body.
 
-use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
+use std::{task::Poll, time::Duration};
 
 use actix_web::{
-    Error, HttpMessage as _, HttpRequest,
-    body::{BodySize, BoxBody, MessageBody as _},
-    dev::{ServiceRequest, ServiceResponse},
+    HttpRequest, HttpResponse,
+    body::{BodySize, BoxBody, MessageBody},
     http::{
         Method, StatusCode,
         header::{self, HeaderName, HeaderValue},
     },
-    middleware::Next,
 };
 use tokio::time::Instant;
 
 use crate::{
     http::{
         body,
-        connection::{AwaitedEvent, ConnectionState},
+        connection::ConnectionState,
         context::tracked_connection,
         direct_body::direct_body,
         response::{body_fn, poll_chunk},
@@ -40,16 +38,16 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// Sent by the dashboard, because a page cannot set its `User-Agent`.
 const DASHBOARD: HeaderName = HeaderName::from_static("callboard-dashboard");
 
-/// Runs a request and its response body in the request's trace.
-pub async fn track(request: ServiceRequest, next: Next<BoxBody>) -> Result<ServiceResponse, Error> {
-    let (mut trace, started) = (start_trace(request.request()), Instant::now());
-    trace.enter(|| trace::count_request(0)); // `body::read` counts the bytes that arrive
-    let response = {
-        let mut handler = pin!(next.call(request));
-        poll_fn(|cx| trace.enter(|| handler.as_mut().poll(cx))).await?
-    };
-    let (took, size) = (started.elapsed(), response.response().body().size());
+/// Counts a response, and makes its body run in the request's trace.
+pub fn finish(
+    mut trace: RequestTrace,
+    started: Instant,
+    request: &HttpRequest,
+    response: HttpResponse,
+) -> HttpResponse {
+    let size = response.body().size();
     let bytes = if let BodySize::Sized(bytes) = size { bytes } else { 0 };
+    let took = (!trace.has_awaited_event()).then(|| started.elapsed());
     trace.enter(|| {
         if is_rejection(response.status()) {
             trace::mark(Counter::Rejections);
@@ -58,25 +56,23 @@ pub async fn track(request: ServiceRequest, next: Next<BoxBody>) -> Result<Servi
         if size == BodySize::Sized(0) {
             trace::hand_over(); // an empty body is never polled
         }
-        if took > api_of(response.request()).settings.slow_request {
-            log_slow(response.request(), took, response.status(), bytes);
+        if let Some(took) = took.filter(|took| *took > api_of(request).settings.slow_request) {
+            log_slow(request, took, response.status(), bytes);
         }
     });
-    let (request, response) = response.into_parts();
-    let response = response.map_body(|head, mut body| {
-        if size == BodySize::Stream || trace.has_receipts() {
-            trace.set_long_lived();
-            body = traced_body(body, trace);
+    let is_traced = size == BodySize::Stream || trace.has_receipts();
+    response.map_body(|head, body| match (ConnectionState::of(request), is_traced) {
+        (Some(connection), true) => {
+            direct_body(connection, request.method(), head, traced_body(body, trace))
         }
-        match ConnectionState::of(&request) {
-            Some(connection) => direct_body(connection, request.method(), head, body),
-            None => body,
-        }
-    });
-    Ok(ServiceResponse::new(request, response))
+        (Some(connection), false) => direct_body(connection, request.method(), head, body),
+        (None, true) => traced_body(body, trace).boxed(),
+        (None, false) => body,
+    })
 }
 
-fn start_trace(request: &HttpRequest) -> RequestTrace {
+/// Starts the trace of a request, and counts the request.
+pub fn start(request: &HttpRequest) -> RequestTrace {
     let headers = request.headers();
     let text = |name: HeaderName| headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let mut agent = text(header::USER_AGENT);
@@ -84,7 +80,9 @@ fn start_trace(request: &HttpRequest) -> RequestTrace {
         agent = DASHBOARD_AGENT.as_bytes();
     }
     let start = |connection| RequestTrace::new(&connection, agent, text(FORWARDED_FOR));
-    tracked_connection(request).map_or_default(start)
+    let mut trace = tracked_connection(request).map_or_default(start);
+    trace.enter(|| trace::count_request(0)); // `body::read` counts the bytes that arrive
+    trace
 }
 
 /// Logs a request to an API. The RPC table logs those to the gateway. The query is omitted, because
@@ -98,8 +96,7 @@ fn log_slow(request: &HttpRequest, took: Duration, status: StatusCode, response_
         *method,
         Method::GET | Method::HEAD | Method::PUT | Method::PATCH | Method::POST | Method::DELETE
     );
-    let is_logged = is_standard && !request.extensions().contains::<AwaitedEvent>();
-    let Some((scope, key)) = scope.filter(|_| is_logged) else { return };
+    let Some((scope, key)) = scope.filter(|_| is_standard) else { return };
     let (mut key, mut range_end) = (key.to_vec(), Vec::new());
     if scope == rest::SCOPE
         && let Some(keys) = rest::operation(&path, request.query_string(), method).keys
@@ -124,7 +121,8 @@ fn is_rejection(status: StatusCode) -> bool {
 
 /// Returns a body that runs in the request's trace. A connection asks for the next chunk once it
 /// has accepted the previous one.
-fn traced_body(mut body: BoxBody, mut trace: RequestTrace) -> BoxBody {
+fn traced_body(mut body: BoxBody, mut trace: RequestTrace) -> impl MessageBody + Unpin {
+    trace.set_long_lived();
     let size = body.size();
     body_fn(size, move |cx| {
         trace.enter(|| {

@@ -92,7 +92,7 @@ impl RestRequest {
         }
         let mut response = self.finish(body, revision, page.next_after, "folders");
         if let Ok(Some(user)) = self.api.user_of(&self.caller) {
-            response::set_header(&mut response, &USER, encode_key(user.as_bytes()).into());
+            response::set_header(&mut response, &USER, encode_key(user.as_bytes()));
         }
         Ok(response)
     }

@@ -36,15 +36,20 @@ impl FromRequest for HttpCaller {
     type Future = Ready<Result<HttpCaller, !>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(Ok(HttpCaller {
-            context: RequestContext { api: "http", ..credentials::caller(request) },
-            password: credentials::authorization(request).filter(|it| it.login().is_some()),
-            challenge: Challenge::for_request(request.headers()),
-        }))
+        ready(Ok(HttpCaller::of(request)))
     }
 }
 
 impl HttpCaller {
+    pub fn of(request: &HttpRequest) -> HttpCaller {
+        let context = RequestContext { api: "http", ..credentials::caller(request) };
+        // Without a token, there is no `Authorization` header either.
+        let authorization =
+            context.token.as_ref().and_then(|_| credentials::authorization(request));
+        let password = authorization.filter(|credential| credential.login().is_some());
+        HttpCaller { context, password, challenge: Challenge::for_request(request.headers()) }
+    }
+
     /// Checks the password, or waits until this member knows the token. A request that `reads_copy`
     /// needs no leader, so it does not wait for one on account of credentials that it does not need.
     /// The futures are boxed, so that they do not enlarge that of a long poll.

@@ -48,9 +48,13 @@ impl EntityTags {
 
 impl Conditions {
     pub fn parse(headers: &HeaderMap) -> Result<Conditions, RestError> {
+        // Weak tags never match in `If-Match`: the client's copy was modified in transit.
+        let if_match = parse_tags(headers, &header::IF_MATCH, false)?;
+        if !headers.contains_key(header::IF_NONE_MATCH) {
+            return Ok(Conditions { if_match, ..Conditions::default() });
+        }
         Ok(Conditions {
-            // Weak tags never match in `If-Match`: the client's copy was modified in transit.
-            if_match: parse_tags(headers, &header::IF_MATCH, false)?,
+            if_match,
             if_none_match: parse_tags(headers, &header::IF_NONE_MATCH, true)?,
             folder_tags: none_match_tags(headers).filter_map(FolderTag::parse).collect(),
             absent_at: none_match_tags(headers).filter_map(absent_at).max(),

@@ -137,7 +137,7 @@ impl RestRequest {
         list: bool,
         mut encode: impl FnMut(&WatchResponse) -> Bytes + 'static,
     ) -> Result<(ResponseStream<EncodedMessages>, mpsc::Sender<WatchRequest>), RpcError> {
-        let KeyRange { key, range_end } = self.key_range();
+        let KeyRange { key, range_end } = self.keys.clone();
         let create = WatchCreateRequest {
             key,
             range_end,

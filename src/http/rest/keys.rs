@@ -10,7 +10,7 @@ use super::{RestError, RestRequest};
 use crate::{
     command::{KeyRange, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn},
     http::{
-        long_poll::REVISION,
+        json, long_poll,
         response::{self, ApiResponse},
         v3::error::RpcError,
     },
@@ -67,8 +67,7 @@ impl RestRequest {
     }
 
     pub(super) async fn read_key(&self, serializable: bool) -> Result<FoundKey, RpcError> {
-        let key = KeyRange::one(self.key.clone());
-        Ok(self.api.read_key(&self.caller, &key, serializable).await?)
+        Ok(self.api.read_key(&self.caller, &self.keys, serializable).await?)
     }
 
     /// Reads the key at an earlier revision, which can take as long as a list.
@@ -297,9 +296,20 @@ pub(super) fn precondition_failed(revision: Revision, tag: Option<i64>) -> ApiRe
 
 /// Sets the headers that describe a key.
 fn set_key_headers(response: &mut ApiResponse, key: &KeyRecord) {
-    set_etag(response, key.mod_revision);
-    response::set_number(response, &CREATE_REVISION, key.create_revision.0);
-    response::set_number(response, &VERSION, key.version);
+    // The three values share one allocation.
+    let mut text = Vec::with_capacity(64);
+    text.push(b'"');
+    json::push_u64(&mut text, key.mod_revision.0);
+    text.push(b'"');
+    let tag_end = text.len();
+    json::push_u64(&mut text, key.create_revision.0);
+    let created_end = text.len();
+    json::push_u64(&mut text, key.version);
+    let mut text = Bytes::from(text);
+    let (version, created) = (text.split_off(created_end), text.split_off(tag_end));
+    for (name, value) in [(header::ETAG, text), (CREATE_REVISION, created), (VERSION, version)] {
+        response::set_header(response, &name, value);
+    }
     if key.lease.0 != 0 {
         response.headers_mut().insert(LEASE, key.lease.0.into());
     }
@@ -315,5 +325,5 @@ pub(super) fn set_etag(response: &mut ApiResponse, tag: impl std::fmt::Display) 
 
 /// Sets the header with the store's revision at the time of the response.
 pub(super) fn set_revision(response: &mut ApiResponse, revision: Revision) {
-    response::set_number(response, &REVISION, revision.0);
+    long_poll::set_revision(response, revision.0);
 }

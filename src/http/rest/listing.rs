@@ -45,7 +45,7 @@ impl RestRequest {
         ])?;
         let values = self.params.value_format()?;
         self.reject_conditions()?;
-        let mut keys = self.key_range();
+        let mut keys = self.keys.clone();
         if let Some(after) = &self.params.after {
             let first_key: Bytes = after.iter().copied().chain([0]).collect();
             keys.key = keys.key.max(first_key);
@@ -131,7 +131,7 @@ impl RestRequest {
     pub(super) async fn delete_all(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "unchanged_since"])?;
         self.reject_conditions()?;
-        let delete = V3DeleteRange { keys: self.key_range(), prev_kv: false };
+        let delete = V3DeleteRange { keys: self.keys.clone(), prev_kv: false };
         let Deletion { revision, count, .. } = match self.params.unchanged_since {
             Some(since) => self.delete_if_unchanged(delete, since).await?,
             None => self.api.delete_range(&self.caller, self.api.connection(), delete).await?,

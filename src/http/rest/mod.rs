@@ -13,9 +13,9 @@ use actix_web::{
     HttpRequest, HttpResponse,
     http::{
         Method, StatusCode,
-        header::{self, ContentRangeSpec, HeaderValue},
+        header::{self, ContentRangeSpec, HeaderName, HeaderValue},
     },
-    web::{self, ServiceConfig},
+    web::ServiceConfig,
 };
 use bytes::Bytes;
 
@@ -29,7 +29,7 @@ use super::{
     context::ConnectionContext,
     long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
-    routing::{path_tail, strip_scope},
+    routing::{Prefix, path_tail, strip_scope},
     stale,
     v3::error::RpcError,
 };
@@ -62,9 +62,12 @@ pub mod ttl;
 /// The path prefix of this API.
 pub const SCOPE: &str = "/kv";
 
+const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
 pub fn routes(config: &mut ServiceConfig) {
     config.app_data(SharedFolders::default());
-    config.service(web::scope(SCOPE).default_service(web::to(handle)));
+    config.service(Prefix(SCOPE, handle));
 }
 
 /// Whether a path belongs to this API. The rest of the path is the key, verbatim: dots and empty
@@ -79,6 +82,8 @@ struct RestRequest {
     folders: SharedFolders,
     caller: RequestContext,
     key: Bytes,
+    /// The range that the key and the `prefix` parameter select.
+    keys: KeyRange,
     params: Params,
     conditions: Conditions,
     confirmation: Option<Box<Confirmation>>,
@@ -111,12 +116,8 @@ enum Verb {
     Delete,
 }
 
-async fn handle(
-    api: ConnectionContext,
-    request: HttpRequest,
-    mut caller: HttpCaller,
-    body: RequestBody,
-) -> HttpResponse {
+async fn handle(request: &HttpRequest) -> HttpResponse {
+    let api = ConnectionContext::of(request);
     let (verb, kind) = match *request.method() {
         Method::GET | Method::HEAD => (Verb::Get, V2RequestKind::Read),
         Method::PUT => (Verb::Put, V2RequestKind::Write),
@@ -127,7 +128,7 @@ async fn handle(
                 .map_into_boxed_body();
         }
     };
-    let mut parsed = match parse_request(&api, &request) {
+    let mut parsed = match parse_request(&api, request) {
         Ok(parsed) => parsed,
         Err(error) => {
             let response = error.to_response();
@@ -139,6 +140,7 @@ async fn handle(
     let waits = request.method() == Method::GET && (parsed.params.wait || parsed.wants_events);
     let kind = if waits { V2RequestKind::Watch } else { kind };
     let max_stale = parsed.params.max_stale.map(MaxStale::new);
+    let mut caller = HttpCaller::of(request);
     caller.context.max_stale.clone_from(&max_stale);
     let (has_tag, is_serializable) = (parsed.params.tag.is_some(), parsed.params.serializable);
     let reads_copy =
@@ -147,7 +149,7 @@ async fn handle(
         let result = async {
             caller.authenticate(&api, parsed.poll, reads_copy).await?;
             parsed.caller = RequestContext { api: "kv", ..std::mem::take(&mut caller.context) };
-            parsed.dispatch(verb, body).await
+            parsed.dispatch(verb, request).await
         };
         let (response, kind) = match result.await {
             Ok(mut response) => {
@@ -165,7 +167,7 @@ async fn handle(
         api.monitoring.metrics.count_kv_request(kind, response.status().as_u16());
         response
     });
-    if waits { await_event(&request, response).await } else { response.await.map_into_boxed_body() }
+    if waits { await_event(request, response).await } else { response.await.map_into_boxed_body() }
 }
 
 /// Parses a request, whose caller is still to be authenticated. The result is boxed, because each future
@@ -176,8 +178,8 @@ fn parse_request(
 ) -> Result<Box<RestRequest>, RestError> {
     let (mut params, path_key) = (Params::parse(request.query_string())?, path_tail(request));
     let key = match params.key.take() {
-        None => path_key.into_owned(),
-        Some(key) if path_key.is_empty() => key,
+        None => path_key,
+        Some(key) if path_key.is_empty() => key.into(),
         Some(_) => {
             return Err(RestError::bad("the key is specified in both the path and the query"));
         }
@@ -196,19 +198,36 @@ fn parse_request(
     let confirmation =
         Confirmation::parse(watcher.as_deref(), rejected.as_deref(), params.stopped, has_state)
             .map_err(|error| RestError::bad(error.to_string()))?;
+    let (key, keys) = key_and_range(&key, params.prefix);
     Ok(Box::new(RestRequest {
         api: api.clone(),
         folders: request.app_data().cloned().expect("`routes` has added them"),
         caller: RequestContext::default(),
-        key: key.into(),
+        key,
+        keys,
         poll: LongPoll::start(params.timeout),
         conditions,
         confirmation,
         params,
         wants_events: accept.contains("text/event-stream"),
-        last_event_id: headers.get("last-event-id").map(|id| id.as_bytes().to_vec()),
-        base_path: headers.get("x-forwarded-prefix").and_then(base_path).unwrap_or_default(),
+        last_event_id: headers.get(LAST_EVENT_ID).map(|id| id.as_bytes().to_vec()),
+        base_path: headers.get(FORWARDED_PREFIX).and_then(base_path).unwrap_or_default(),
     }))
+}
+
+/// Returns a key, and the range that it selects by itself or as a prefix. They share their memory.
+fn key_and_range(key: &[u8], is_prefix: bool) -> (Bytes, KeyRange) {
+    const NUL: Bytes = Bytes::from_static(&[0]);
+    if !is_prefix {
+        let key = Bytes::copy_from_slice(key);
+        return (key.clone(), KeyRange::one(key));
+    }
+    if key.is_empty() {
+        return (Bytes::new(), KeyRange { key: NUL, range_end: NUL }); // all keys
+    }
+    let mut range_end = Bytes::from([key, &prefix_range_end(key)].concat());
+    let key = range_end.split_to(key.len());
+    (key.clone(), KeyRange { key, range_end })
 }
 
 /// Whether a `Content-Range` covers the whole value, as with `curl -C - -T FILE`.
@@ -234,15 +253,21 @@ impl RestRequest {
     async fn dispatch(
         self: Box<Self>,
         verb: Verb,
-        body: RequestBody,
+        request: &HttpRequest,
     ) -> Result<ApiResponse, RestError> {
         let Params { prefix, wait, serializable, .. } = self.params;
         if verb != Verb::Get {
-            return Box::pin(self.change(verb, body)).await;
+            return Box::pin(self.change(verb, RequestBody::of(request))).await;
         }
         if !(wait || serializable || self.wants_events) {
             let (api, accepts_stale) = (self.api.clone(), self.max_stale().is_some());
-            return availability::read(&api, accepts_stale, Box::pin(self.read()).as_mut()).await;
+            return Box::pin(async move {
+                if self.is_for_one_key() {
+                    return availability::read(&api, accepts_stale, pin!(self.get())).await;
+                }
+                availability::read(&api, accepts_stale, Box::pin(self.read()).as_mut()).await
+            })
+            .await;
         }
         self.api.require_data().map_err(RpcError::from)?;
         if let Some(max_stale) = self.max_stale().filter(|_| serializable) {
@@ -277,13 +302,13 @@ impl RestRequest {
     async fn watch_folder_key(self: Box<Self>) -> Result<ApiResponse, RestError> {
         const HINT: &str = "this watches only the key itself, which does not exist; add the \
                             parameter prefix to watch the keys that start with it";
-        let query = V3Range { keys: self.key_range(), count_only: true, ..V3Range::default() };
+        let query = V3Range { keys: self.keys.clone(), count_only: true, ..V3Range::default() };
         if self.read_range(query, true).await.is_ok_and(|range| range.count > 0) {
             return self.read().await;
         }
         let mut response = self.read().await?;
         if response.status() != StatusCode::OK || response.headers().get(REVISION).is_none() {
-            let name = header::HeaderName::from_static("callboard-hint");
+            let name = HeaderName::from_static("callboard-hint");
             response.headers_mut().insert(name, HeaderValue::from_static(HINT));
         }
         Ok(response)
@@ -303,15 +328,21 @@ impl RestRequest {
             self.wait_for_events().await.map_err(RestError::with_listing_advice)
         } else if self.wants_events {
             Box::pin(self.events()).await.map_err(RestError::with_listing_advice)
+        } else if self.is_for_one_key() {
+            Box::pin(self.get()).await
         } else if folders {
             Box::pin(self.list_folder()).await
         } else if self.params.contains.is_some() {
             Box::pin(self.search()).await
-        } else if prefix {
-            Box::pin(self.list()).await.map_err(RestError::with_listing_advice)
         } else {
-            Box::pin(self.get()).await
+            Box::pin(self.list()).await.map_err(RestError::with_listing_advice)
         }
+    }
+
+    /// Whether a read that does not wait is for the value of a key.
+    fn is_for_one_key(&self) -> bool {
+        let Params { history, folders, prefix, ref contains, .. } = self.params;
+        !(history || folders || prefix || contains.is_some())
     }
 
     fn max_stale(&self) -> Option<&MaxStale> {
@@ -321,18 +352,6 @@ impl RestRequest {
     /// Counts a body towards `--max-response-bytes` until it is sent.
     fn track_response(&self, body: Vec<u8>) -> Bytes {
         self.api.budgets.read_responses.track(self.api.connection(), body.into())
-    }
-
-    /// Returns the range selected by the key and the `prefix` parameter.
-    fn key_range(&self) -> KeyRange {
-        const NUL: Bytes = Bytes::from_static(&[0]);
-        if !self.params.prefix {
-            return KeyRange::one(self.key.clone());
-        }
-        if self.key.is_empty() {
-            return KeyRange { key: NUL, range_end: NUL }; // all keys
-        }
-        KeyRange { key: self.key.clone(), range_end: prefix_range_end(&self.key).into() }
     }
 
     async fn read_range(

@@ -1,7 +1,7 @@
 //! Query parameters of the plain HTTP API. Unknown parameters, and those that do not apply to the
 //! request, are rejected.
 
-use std::{borrow::Cow, time::Duration};
+use std::{borrow::Cow, iter, time::Duration};
 
 use super::RestError;
 use crate::http::{long_poll, path, stale};
@@ -107,7 +107,23 @@ pub struct Params {
     pub before: Option<(i64, i64)>,
     /// `unchanged_since`: a prefix is deleted only if none of its keys is newer than this revision.
     pub unchanged_since: Option<i64>,
-    given_names: Vec<&'static str>,
+    given: GivenNames,
+}
+
+/// A set of the [`PARAMETER_NAMES`], with one bit for each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct GivenNames(u32);
+
+impl GivenNames {
+    fn iter(self) -> impl Iterator<Item = &'static str> {
+        let without_lowest = |bits: &u32| Some(bits & bits.wrapping_sub(1));
+        let sets = iter::successors(Some(self.0), without_lowest).take_while(|bits| *bits != 0);
+        sets.map(|bits| PARAMETER_NAMES[bits.trailing_zeros() as usize])
+    }
+
+    fn contains(self, name: &str) -> bool {
+        self.iter().any(|given| given == name)
+    }
 }
 
 impl Default for Params {
@@ -139,7 +155,7 @@ impl Default for Params {
             history: false,
             before: None,
             unchanged_since: None,
-            given_names: Vec::new(),
+            given: GivenNames::default(),
         }
     }
 }
@@ -152,19 +168,22 @@ impl Params {
             let mut parts = pair.splitn(2, |&b| b == b'=');
             let name = decode(parts.next().unwrap_or_default())?;
             let value = parts.next().map(decode).transpose()?;
-            params.set(&String::from_utf8_lossy(&name), value)?;
+            params.set(&name, value.as_deref())?;
         }
         Ok(params)
     }
 
-    fn set(&mut self, name: &str, value: Option<Vec<u8>>) -> Result<(), RestError> {
-        let unknown = || RestError::bad(format!("unknown parameter {name:?}"));
-        let name = PARAMETER_NAMES.into_iter().find(|known| *known == name).ok_or_else(unknown)?;
+    fn set(&mut self, name: &[u8], value: Option<&[u8]>) -> Result<(), RestError> {
+        let unknown =
+            || RestError::bad(format!("unknown parameter {:?}", String::from_utf8_lossy(name)));
+        let position = PARAMETER_NAMES.iter().position(|known| known.as_bytes() == name);
+        let position = position.ok_or_else(unknown)?;
+        let (name, is_repeated) = (PARAMETER_NAMES[position], self.given.0 & (1 << position) != 0);
         match name {
-            "key" => self.key = Some(value.unwrap_or_default()),
-            "after" => self.after = Some(value.unwrap_or_default()),
-            "contains" => self.contains = Some(value.unwrap_or_default()),
-            "tag" | "etag" if self.tag.is_some() && !self.given_names.contains(&name) => {
+            "key" => self.key = Some(value.unwrap_or_default().to_vec()),
+            "after" => self.after = Some(value.unwrap_or_default().to_vec()),
+            "contains" => self.contains = Some(value.unwrap_or_default().to_vec()),
+            "tag" | "etag" if self.tag.is_some() && !is_repeated => {
                 return Err(RestError::bad("parameters tag and etag cannot be combined"));
             }
             "tag" | "etag" => self.tag = Some(text(value)),
@@ -178,29 +197,29 @@ impl Params {
             "list" => self.list = flag(name, value)?,
             "folders" => self.folders = flag(name, value)?,
             "history" => self.history = flag(name, value)?,
-            "before" => self.before = Some(change_position(&value.unwrap_or_default())?),
+            "before" => self.before = Some(change_position(value.unwrap_or_default())?),
             "limit" => self.limit = number(name, value, 1)?.min(LIMIT_MAX),
             "rev" => self.rev = number(name, value, 0)?,
             "since" => self.since = Some(number(name, value, 0)?),
             "unchanged_since" => self.unchanged_since = Some(number(name, value, 0)?),
-            "lease" => (self.lease, self.hex_lease) = lease_id(&value.unwrap_or_default())?,
-            "ttl" => self.ttl = Some(value.unwrap_or_default()),
+            "lease" => (self.lease, self.hex_lease) = lease_id(value.unwrap_or_default())?,
+            "ttl" => self.ttl = Some(value.unwrap_or_default().to_vec()),
             "timeout" => {
-                let timeout = long_poll::parse_timeout(&value.unwrap_or_default());
+                let timeout = long_poll::parse_timeout(value.unwrap_or_default());
                 self.timeout = Some(timeout.map_err(|error| RestError::bad(error.to_string()))?);
             }
             "max_stale" => {
-                let bound = stale::parse_max_stale(&value.unwrap_or_default());
+                let bound = stale::parse_max_stale(value.unwrap_or_default());
                 self.max_stale = Some(bound.map_err(|error| RestError::bad(error.to_string()))?);
             }
-            "values" => self.values = value_format(&value.unwrap_or_default())?,
+            "values" => self.values = value_format(value.unwrap_or_default())?,
             "preview" => self.preview = number(name, value, 1)?.min(PREVIEW_BYTES_MAX) as usize,
             _ => return Err(unknown()),
         }
-        if self.given_names.contains(&name) {
+        if is_repeated {
             return Err(RestError::bad(format!("parameter {name} is specified twice")));
         }
-        self.given_names.push(name);
+        self.given.0 |= 1 << position;
         Ok(())
     }
 
@@ -217,7 +236,7 @@ impl Params {
     }
 
     fn allow_matching(&self, is_allowed: impl Fn(&str) -> bool) -> Result<(), RestError> {
-        match self.given_names.iter().find(|name| **name != "key" && !is_allowed(name)) {
+        match self.given.iter().find(|name| *name != "key" && !is_allowed(name)) {
             None => Ok(()),
             Some(name) => {
                 Err(RestError::bad(format!("parameter {name} does not apply to this request")))
@@ -227,13 +246,13 @@ impl Params {
 
     /// Returns `limit`, if the request has it.
     pub fn given_limit(&self) -> Option<usize> {
-        self.given_names.contains(&"limit").then_some(self.limit as usize)
+        self.given.contains("limit").then_some(self.limit as usize)
     }
 
     /// Returns the `ttl` of a write in seconds.
     pub fn ttl_seconds(&self) -> Result<Option<i64>, RestError> {
         let Some(text) = &self.ttl else { return Ok(None) };
-        if self.given_names.contains(&"lease") {
+        if self.given.contains("lease") {
             return Err(RestError::bad("parameters ttl and lease cannot be combined"));
         }
         match long_poll::parse_seconds_or_duration(text) {
@@ -248,12 +267,12 @@ impl Params {
 
     /// Whether a read asks for remaining TTLs.
     pub fn shows_ttl(&self) -> Result<bool, RestError> {
-        self.ttl.clone().map_or(Ok(false), |value| flag("ttl", Some(value)))
+        self.ttl.as_deref().map_or(Ok(false), |value| flag("ttl", Some(value)))
     }
 
     /// Returns the encoding of values, or `None` with `keys_only`.
     pub fn value_format(&self) -> Result<Option<ValueFormat>, RestError> {
-        if self.keys_only && self.given_names.contains(&"values") {
+        if self.keys_only && self.given.contains("values") {
             return Err(RestError::bad("parameters keys_only and values cannot be combined"));
         }
         Ok((!self.keys_only).then_some(self.values))
@@ -261,31 +280,31 @@ impl Params {
 }
 
 /// Decodes `%xx`, and `+` as a space.
-fn decode(raw: &[u8]) -> Result<Vec<u8>, RestError> {
-    let spaced: Cow<'_, [u8]> = if raw.contains(&b'+') {
-        raw.iter().map(|&b| if b == b'+' { b' ' } else { b }).collect()
+fn decode(raw: &[u8]) -> Result<Cow<'_, [u8]>, RestError> {
+    let decoded = if raw.contains(&b'+') {
+        let spaced: Vec<u8> = raw.iter().map(|&b| if b == b'+' { b' ' } else { b }).collect();
+        path::decode(&spaced).map(|decoded| Cow::Owned(decoded.into_owned()))
     } else {
-        Cow::Borrowed(raw)
+        path::decode(raw)
     };
-    let decoded = path::decode(&spaced).map(Cow::into_owned);
     decoded.map_err(|_| RestError::bad("a % in the query must be followed by two hex digits"))
 }
 
-fn text(value: Option<Vec<u8>>) -> Box<str> {
-    String::from_utf8_lossy(&value.unwrap_or_default()).into()
+fn text(value: Option<&[u8]>) -> Box<str> {
+    String::from_utf8_lossy(value.unwrap_or_default()).into()
 }
 
-fn flag(name: &str, value: Option<Vec<u8>>) -> Result<bool, RestError> {
-    match value.as_deref() {
+fn flag(name: &str, value: Option<&[u8]>) -> Result<bool, RestError> {
+    match value {
         None | Some(b"" | b"true" | b"1") => Ok(true),
         Some(b"false" | b"0") => Ok(false),
         Some(_) => Err(RestError::bad(format!("parameter {name} must be true or false"))),
     }
 }
 
-fn number(name: &'static str, value: Option<Vec<u8>>, min: i64) -> Result<i64, RestError> {
+fn number(name: &'static str, value: Option<&[u8]>, min: i64) -> Result<i64, RestError> {
     let text = value.unwrap_or_default();
-    let number = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
+    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     number.filter(|number| *number >= min).ok_or_else(|| {
         RestError::bad(format!("parameter {name} must be a whole number, at least {min}"))
     })
@@ -293,7 +312,7 @@ fn number(name: &'static str, value: Option<Vec<u8>>, min: i64) -> Result<i64, R
 
 /// Parses a revision, optionally followed by a dot and a position among its changes.
 fn change_position(value: &[u8]) -> Result<(i64, i64), RestError> {
-    let mut parts = value.splitn(2, |&byte| byte == b'.').map(<[u8]>::to_vec);
+    let mut parts = value.splitn(2, |&byte| byte == b'.');
     let revision = number("before", parts.next(), 1)?;
     Ok((revision, parts.next().map_or(Ok(0), |position| number("before", Some(position), 0))?))
 }
@@ -330,7 +349,7 @@ mod tests {
     fn queries_are_read() {
         let parsed = |query| Params::parse(query).unwrap_or_else(|e| panic!("{query}: {e:?}"));
         assert_eq!(parsed(""), Params::default());
-        assert_eq!(parsed("&&").given_names, Vec::<&str>::new());
+        assert_eq!(parsed("&&").given, GivenNames::default());
         let params = parsed("key=%ff+a%2B&prefix&limit=99999999&rev=5&serializable=0&lease=-7");
         assert_eq!(params.key.as_deref(), Some(&b"\xff a+"[..]));
         assert!(params.prefix && !params.serializable);

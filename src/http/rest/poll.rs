@@ -16,9 +16,9 @@ use super::{
 };
 use crate::{
     actors::mailbox::pacing,
-    command::{KeyRange, V3Range},
+    command::V3Range,
     http::{
-        long_poll::{self, PollPermit, REVISION},
+        long_poll::{self, PollPermit},
         response::{self, ApiResponse},
         stale,
         v3::error::RpcError,
@@ -84,13 +84,12 @@ impl RestRequest {
 
     /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
     fn register(&self, start: Revision) -> WatcherGuard {
-        let (ranges, selection) = (SmallVec::from([self.key_range()]), Selection::ALL);
+        let (ranges, selection) = (SmallVec::from([self.keys.clone()]), Selection::ALL);
         let interest = Interest { api: "kv", is_long_poll: true, ranges, selection };
         let after = self.params.since.map(|since| Revision(since as u64));
         let watchers = &self.api.monitoring.watchers;
         let listing = watchers.register_named(interest, after, start, self.confirmation.clone());
         listing.set_known(after.unwrap_or_default());
-        listing.set_live(true);
         listing
     }
 
@@ -99,7 +98,7 @@ impl RestRequest {
     /// compaction.
     async fn unchanged_until(&self, since: i64) -> Result<Option<i64>, RpcError> {
         let query = V3Range {
-            keys: self.key_range(),
+            keys: self.keys.clone(),
             min_mod_revision: since + 1,
             limit: 1,
             keys_only: true,
@@ -114,22 +113,21 @@ impl RestRequest {
 
     /// Authorizes a poll. It may outlive its token, so later checks use the user instead.
     async fn authorize_poll(&mut self) -> Result<(), RpcError> {
-        let (keys, confirm) = (self.key_range(), self.api.confirmation_for(&self.caller));
-        let user = self.api.require_watch(&self.caller, &keys, confirm).await?;
+        let confirm = self.api.confirmation_for(&self.caller);
+        let user = self.api.require_watch(&self.caller, &self.keys, confirm).await?;
         self.caller.authenticated = user;
         Ok(())
     }
 
     /// Counts a poll that waits for a change after `after`.
     fn start_poll(&self, after: Revision) -> Result<KeyPoll<'_>, RpcError> {
-        let (api, keys) = (&self.api, self.key_range());
+        let api = &self.api;
         Ok(KeyPoll {
             request: self,
             _permit: PollPermit::acquire(api)?,
             _gauge: GaugeGuard::new(&api.monitoring.metrics.watch_streams),
-            poll: ChangePoll::new(api, Topic::Keys(keys.clone()), after)
+            poll: ChangePoll::new(api, Topic::Keys(self.keys.clone()), after)
                 .needing_leader(self.max_stale().is_none()),
-            keys,
         })
     }
 
@@ -137,7 +135,7 @@ impl RestRequest {
     async fn next_events(&self, since: i64) -> Result<ApiResponse, RpcError> {
         let (api, mut watch) = (&self.api, self.start_poll(Revision(since as u64))?);
         let mut listing = self.register(Revision(since as u64));
-        let change = watch.next().await;
+        let change = watch.next(&listing).await;
         listing.complete();
         let Some(change) = change? else {
             let revision = Box::pin(watch.poll.unchanged_until(api)).await;
@@ -146,8 +144,7 @@ impl RestRequest {
             }
             return Ok(long_poll::timed_out(revision.0 as i64));
         };
-        listing.set_live(false);
-        let encoder = ChangeEncoder { api, keys: &watch.keys, values: self.params.values };
+        let encoder = ChangeEncoder { api, keys: &self.keys, values: self.params.values };
         let (body, revision) = if let Some(limit) = self.params.given_limit() {
             let batch = Box::pin(encoder.batch(&change, limit, watch.poll.cursor().started)).await;
             (batch.body, batch.revision)
@@ -156,7 +153,7 @@ impl RestRequest {
         };
         let mut response = response::json(StatusCode::OK, body);
         trace::attach(listing.receipt(revision));
-        response::set_number(&mut response, &REVISION, revision.0);
+        set_revision(&mut response, revision);
         Ok(response)
     }
 
@@ -188,7 +185,7 @@ impl RestRequest {
             if is_timed_out {
                 break after;
             }
-            is_timed_out = match listing.track(self.start_poll(after))?.next().await {
+            is_timed_out = match listing.track(self.start_poll(after))?.next(&listing).await {
                 Err(RpcError::Compacted) => false,
                 change => listing.track(change)?.is_none(),
             };
@@ -220,12 +217,12 @@ impl RestRequest {
     /// Returns the list of a folder as soon as it does not match `If-None-Match`, or 304 at the timeout.
     pub(super) async fn wait_for_folder(&mut self) -> Result<ApiResponse, RestError> {
         self.params.allow_in_poll(&["tag", "etag", "values", "keys_only", "limit"])?;
-        let (keys, values) = (self.key_range(), self.params.value_format()?);
+        let values = self.params.value_format()?;
         let limit = self.params.given_limit().unwrap_or(LIMIT_MAX as usize);
         self.authorize_poll().await?;
         let api = &self.api;
         let folder =
-            SharedFolder::of(&self.folders, FolderQuery { keys: keys.clone(), values, limit });
+            SharedFolder::of(&self.folders, FolderQuery { keys: self.keys.clone(), values, limit });
         // A stale member must not replace a copy that the client has from a later state.
         let known_tag = |list: &FolderList| {
             let mut tags = self.conditions.folder_tags.iter().copied();
@@ -253,7 +250,7 @@ impl RestRequest {
             }
             drop(list.json); // it is not needed while waiting
             let published = || api.published.state.load().revision;
-            let change = listing.track(self.start_poll(list.revision))?.next().await;
+            let change = listing.track(self.start_poll(list.revision))?.next(&listing).await;
             (is_timed_out, revision) = match change {
                 Ok(Some(change)) => (false, change.shared.record.revision),
                 Ok(None) => (true, published()),
@@ -261,7 +258,8 @@ impl RestRequest {
                 Err(error) => return listing.track(Err(error.into())),
             };
         };
-        api.reauthorize_watch(self.caller.authenticated.as_ref(), &keys).map_err(RpcError::from)?;
+        api.reauthorize_watch(self.caller.authenticated.as_ref(), &self.keys)
+            .map_err(RpcError::from)?;
         let (tag, mut response) = if let Some(tag) = known_tag(&list) {
             (tag, response::empty(StatusCode::NOT_MODIFIED))
         } else {
@@ -270,7 +268,7 @@ impl RestRequest {
             (tag, response::shared_json(start, list.json.expect("the JSON was requested")))
         };
         response::set_header(&mut response, &header::ETAG, tag.to_string().into_bytes());
-        response::set_number(&mut response, &REVISION, list.revision.0);
+        set_revision(&mut response, list.revision);
         trace::attach(listing.receipt(list.revision));
         listing.complete();
         Ok(response)
@@ -301,7 +299,6 @@ fn too_large(limit: usize) -> RestError {
 /// A request that waits for a change to its keys.
 struct KeyPoll<'a> {
     request: &'a RestRequest,
-    keys: KeyRange,
     poll: ChangePoll,
     _permit: PollPermit<'a>,
     /// Counts the poll as a watch stream.
@@ -310,13 +307,13 @@ struct KeyPoll<'a> {
 
 impl KeyPoll<'_> {
     /// Returns the change, or `None` at the timeout. Fails as soon as the user may not read the keys.
-    async fn next(&mut self) -> Result<Option<Rc<PolledChange>>, RpcError> {
-        let api = &self.request.api;
-        let user = self.request.caller.authenticated.as_ref();
-        let authorize = || Ok(api.reauthorize_watch(user, &self.keys)?);
-        self.request
-            .poll
-            .wait(api, self.request.max_stale(), pin!(self.poll.next(api.polls(), authorize)))
-            .await
+    async fn next(&mut self, listing: &WatcherGuard) -> Result<Option<Rc<PolledChange>>, RpcError> {
+        let RestRequest { api, caller, keys, poll, .. } = self.request;
+        let authorize = || Ok(api.reauthorize_watch(caller.authenticated.as_ref(), keys)?);
+        listing.set_live(true);
+        let change = pin!(self.poll.next(api.polls(), authorize));
+        let change = poll.wait(api, self.request.max_stale(), change).await;
+        listing.set_live(false);
+        change
     }
 }

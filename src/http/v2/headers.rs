@@ -4,25 +4,16 @@ use std::cell::RefCell;
 
 use actix_http::header::{HeaderName, HeaderValue};
 
-use crate::{http::response::ApiResponse, service::ApiContext};
+use crate::{
+    http::response::{ApiResponse, LastValue},
+    service::ApiContext,
+};
 
 const X_ETCD_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 /// The header that carries the revision of a response.
 pub const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
-
-/// Caches a header's most recent number and its formatted value. Most responses repeat it and so
-/// avoid an allocation.
-#[derive(Default)]
-struct LastValue(Option<(u64, HeaderValue)>);
-
-impl LastValue {
-    fn get(&mut self, number: u64, format: fn(u64) -> HeaderValue) -> HeaderValue {
-        self.0.take_if(|(last, _)| *last != number);
-        self.0.get_or_insert_with(|| (number, format(number))).1.clone()
-    }
-}
 
 #[derive(Default)]
 struct LastValues {

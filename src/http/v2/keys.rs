@@ -3,9 +3,9 @@
 use std::{borrow::Cow, sync::Arc};
 
 use actix_web::{
-    HttpMessage as _, HttpRequest, HttpResponse,
+    HttpRequest, HttpResponse,
     http::{Method, StatusCode, header},
-    web::{self, ServiceConfig},
+    web::ServiceConfig,
 };
 use bytes::Bytes;
 
@@ -24,11 +24,12 @@ use crate::{
     http::{
         body::{BodyError, RequestBody},
         chunked::EncodedResponse,
-        connection::{AwaitedEvent, needs_clean_end, stream_events},
+        connection::{needs_clean_end, stream_events},
         context::ConnectionContext,
+        credentials::v2_credentials,
         path::{COMPONENTS_MAX, is_too_deep},
         response::{self, ApiResponse},
-        routing::path_tail,
+        routing::{Prefix, path_tail},
     },
     memory::BudgetPermit,
     metrics::V2RequestKind,
@@ -38,6 +39,7 @@ use crate::{
         error::RequestError,
         jobs::run_with,
         limits::RequestClass,
+        load::trace,
         quota::WriteCost,
         reads::INLINE_WORK_MAX,
         v2_access::{Credentials, ReadGrant, ReadScope},
@@ -87,21 +89,16 @@ impl Verb {
 pub const SCOPE: &str = "/v2/keys";
 
 pub fn routes(config: &mut ServiceConfig) {
-    config.service(web::scope(SCOPE).default_service(web::to(handle)));
+    config.service(Prefix(SCOPE, handle));
 }
 
-async fn handle(
-    api: ConnectionContext,
-    request: HttpRequest,
-    credentials: Credentials,
-    body: RequestBody,
-) -> HttpResponse {
-    let api = &api;
+async fn handle(request: &HttpRequest) -> HttpResponse {
+    let (api, credentials) = (&ConnectionContext::of(request), v2_credentials(request));
     let response = match Verb::from_method(request.method()) {
         None => Ok(response::method_not_allowed(Some("HEAD,GET,PUT,POST,DELETE"))),
-        Some(verb) => dispatch(api, verb, &request, &credentials, body).await,
+        Some(verb) => dispatch(api, verb, request, &credentials).await,
     };
-    stream_events(&request, response.unwrap_or_else(|error| error_response(api, &error)))
+    stream_events(request, response.unwrap_or_else(|error| error_response(api, &error)))
 }
 
 /// The futures that wait are boxed, so that they do not enlarge that of a plain read.
@@ -110,7 +107,6 @@ async fn dispatch(
     verb: Verb,
     request: &HttpRequest,
     credentials: &Credentials,
-    body: RequestBody,
 ) -> Result<ApiResponse, V2Error> {
     api.require_data()?;
     if api.is_corrupt(&api.published.state.load()) {
@@ -124,7 +120,7 @@ async fn dispatch(
     };
     if !matches!(verb, Verb::Get | Verb::Head) {
         let path = RequestPath { path: key, has_slash };
-        return Box::pin(change(api, verb, request, credentials, path, body)).await;
+        return Box::pin(change(api, verb, request, credentials, path)).await;
     }
     let get = GetRequest::from_params(
         &Params::parse(request.query_string(), b"", verb == Verb::Get)?,
@@ -139,7 +135,7 @@ async fn dispatch(
         }
     }
     if matches!(get, GetRequest::Watch { .. }) {
-        request.extensions_mut().insert(AwaitedEvent);
+        trace::set_awaits_event();
     }
     let scope = get.scope(Bytes::copy_from_slice(key), has_slash);
     Box::pin(async move {
@@ -161,11 +157,9 @@ async fn change(
     request: &HttpRequest,
     credentials: &Credentials,
     RequestPath { path, has_slash }: RequestPath<'_>,
-    body: RequestBody,
 ) -> Result<ApiResponse, V2Error> {
     // Errors in the body take precedence over those in the query.
-    let form =
-        if verb == Verb::Delete { Bytes::new() } else { form_body(api, request, body).await? };
+    let form = if verb == Verb::Delete { Bytes::new() } else { form_body(api, request).await? };
     let params = Params::parse(request.query_string(), &form, false)?;
     let no_value_on_success = params.no_value_on_success;
     let op = if verb == Verb::Delete { delete_op(params) } else { write_op(verb, params, &form) };
@@ -174,17 +168,13 @@ async fn change(
 }
 
 /// Reads a form body. A body of any other content type is read and discarded.
-async fn form_body(
-    api: &ConnectionContext,
-    request: &HttpRequest,
-    body: RequestBody,
-) -> Result<Bytes, V2Error> {
+async fn form_body(api: &ConnectionContext, request: &HttpRequest) -> Result<Bytes, V2Error> {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let content_type = content_type.map_or(&b""[..], header::HeaderValue::as_bytes);
     let is_form = media_type::is_form(content_type);
     let limit = api.settings.max_request_bytes;
     let bad_form = |cause: String| invalid_request(RequestCode::InvalidForm, cause);
-    let read = body.read(limit, Some(api)).await;
+    let read = RequestBody::of(request).read(limit, Some(api)).await;
     let is_form = is_form.map_err(|error| bad_form(error.to_string()))?;
     match read {
         Ok(bytes) if is_form => Ok(bytes),

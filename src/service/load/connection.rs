@@ -165,9 +165,9 @@ impl TrackedConnection {
     }
 
     /// Takes the receipts of changes that the connection has accepted into its buffers.
-    pub fn accept(&self, receipts: &mut Vec<Receipt>) {
+    pub fn accept(&self, receipts: impl IntoIterator<Item = Receipt>) {
         let mut unwritten = self.unwritten.borrow_mut();
-        unwritten.append(receipts);
+        unwritten.extend(receipts);
         // The buffers of a saturated connection may never be empty.
         if unwritten.len() > RECEIPTS_COMPACTED_MIN.max(2 * self.compacted_len.get()) {
             Receipt::compact(&mut unwritten);
@@ -217,7 +217,7 @@ mod tests {
         let progress = Arc::new(Progress::default());
         for revision in (1..=10_000).map(Revision) {
             let of_ended_watch = Arc::new(Progress::default()).receipt(revision);
-            connection.accept(&mut vec![progress.receipt(revision), of_ended_watch]);
+            connection.accept([progress.receipt(revision), of_ended_watch]);
             assert!(connection.unwritten.borrow().len() <= RECEIPTS_COMPACTED_MIN);
         }
         assert_eq!((progress.queued(), progress.sent()), (Revision(10_000), Revision(0)));

@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use smallvec::SmallVec;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -90,23 +91,27 @@ pub struct Figures {
     /// Not yet added to the client's counters, because authentication may change the client.
     pub counts: Counts,
     /// The receipts of changes that the transport has not yet handed to the connection.
-    receipts: Vec<Receipt>,
-    /// Whether the transport is waiting to send. `None` unless the request has watchers.
+    receipts: SmallVec<Receipt, 1>,
+    /// Whether the transport is waiting to send. `None` unless the request has a stream of changes.
     is_blocked: Option<Arc<AtomicBool>>,
     /// Whether counts are added to the client's after each poll, instead of at the end.
     is_long_lived: bool,
+    /// Whether the request waits for an event, and so is never slow.
+    awaits_event: bool,
 }
 
 impl Figures {
-    /// Marks the request as one with watchers. Returns the flag that is set while its transport is
-    /// waiting to send.
-    pub fn add_watcher(&mut self) -> Arc<AtomicBool> {
+    /// Marks the request as one with watchers. For a stream, returns the flag that is set while its
+    /// transport is waiting to send.
+    pub fn add_watcher(&mut self, is_stream: bool) -> Option<Arc<AtomicBool>> {
         self.is_long_lived = true;
-        Arc::clone(self.is_blocked.get_or_insert_default())
+        is_stream.then(|| Arc::clone(self.is_blocked.get_or_insert_default()))
     }
 
     fn settle(&mut self) {
-        self.client.counters.add(mem::take(&mut self.counts));
+        if self.counts != Counts::default() {
+            self.client.counters.add(mem::take(&mut self.counts));
+        }
     }
 }
 
@@ -133,9 +138,10 @@ impl RequestTrace {
             process: None,
             stage_micros: [0; 6],
             counts: Counts::default(),
-            receipts: Vec::new(),
+            receipts: SmallVec::new(),
             is_blocked: None,
             is_long_lived: false,
+            awaits_event: false,
         })))
     }
 
@@ -156,6 +162,11 @@ impl RequestTrace {
     /// Whether the response carries changes for a watcher.
     pub fn has_receipts(&self) -> bool {
         self.0.as_ref().is_some_and(|figures| !figures.receipts.is_empty())
+    }
+
+    /// Whether the request has called [`set_awaits_event`].
+    pub fn has_awaited_event(&self) -> bool {
+        self.0.as_ref().is_some_and(|figures| figures.awaits_event)
     }
 
     /// Runs `work` with this trace as the current one.
@@ -206,6 +217,11 @@ pub fn mark(counter: Counter) {
     with(|figures| figures.counts[counter as usize] = 1);
 }
 
+/// Records that the request waits for an event, and so is never slow.
+pub fn set_awaits_event() {
+    with(|figures| figures.awaits_event = true);
+}
+
 /// Attaches receipts to the response data that the transport receives next.
 pub fn attach(receipts: impl IntoIterator<Item = Receipt>) {
     with(|figures| figures.receipts.extend(receipts));
@@ -221,7 +237,9 @@ pub fn hand_over() {
     with(|figures| {
         if let Some(is_blocked) = &figures.is_blocked {
             is_blocked.store(false, Relaxed);
-            figures.connection.accept(&mut figures.receipts);
+        }
+        if !figures.receipts.is_empty() {
+            figures.connection.accept(figures.receipts.drain(..));
         }
     });
 }

@@ -18,7 +18,7 @@ use crate::{
 
 /// Keeps a watcher open until it is dropped. The default is not listed.
 #[derive(Default)]
-pub struct WatcherGuard(pub(super) Option<Box<Registration>>);
+pub struct WatcherGuard(pub(super) Option<Registration>);
 
 pub(super) struct Registration {
     pub table: Arc<WatcherTable>,
@@ -46,7 +46,7 @@ impl WatcherGuard {
 
     /// Records that the state which the request names includes the changes up to `revision`.
     pub fn set_known(&self, revision: Revision) {
-        let Some(Registration { table, watcher, is_unlogged, .. }) = self.0.as_deref() else {
+        let Some(Registration { table, watcher, is_unlogged, .. }) = self.0.as_ref() else {
             return;
         };
         watcher.known.advance(revision);

@@ -4,10 +4,10 @@
 //! its next poll for the same keys takes it over. A watch that ends with unsent changes also stays,
 //! so that a client which is disconnected for not reading does not pass for one that has read.
 
+mod entries;
 mod guard;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     net::SocketAddr,
     rc::Rc,
@@ -25,8 +25,8 @@ use callboard_common::{
 use smallvec::SmallVec;
 use tokio::{sync::watch, time::Instant};
 
-use self::guard::Registration;
 pub use self::guard::WatcherGuard;
+use self::{entries::Entries, guard::Registration};
 use super::{
     confirmation::Confirmation,
     named::{self, NamedRequest, Sighting},
@@ -55,8 +55,6 @@ const ENTRY_BYTES: usize = 512;
 const POLL_GAP_MAX: Duration = Duration::from_secs(1);
 /// The number of entries that are copied or removed each time the table is locked.
 const CHUNK_ENTRIES: usize = 1024;
-/// The most entries with a poller's name whose addresses are compared with its own.
-const NAMESAKES_MAX: usize = 64;
 
 /// Which changes to its keys a watcher receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -126,8 +124,8 @@ pub struct Watcher {
     is_live: AtomicBool,
     /// Whether the poll has a response, or the client has canceled the watch.
     is_complete: AtomicBool,
-    /// Whether its transport is waiting to send.
-    is_blocked: Arc<AtomicBool>,
+    /// Whether its transport is waiting to send. `None` for a long poll, which is then not live.
+    is_blocked: Option<Arc<AtomicBool>>,
     half_closed: Arc<OnceLock<Instant>>,
 }
 
@@ -167,7 +165,7 @@ impl Watcher {
     /// Whether no change is known to be waiting for the client.
     pub fn is_idle(&self) -> bool {
         self.is_live.load(Relaxed)
-            && !self.is_blocked.load(Relaxed)
+            && !self.is_blocked.as_ref().is_some_and(|is_blocked| is_blocked.load(Relaxed))
             && self.furthest(Progress::queued) <= self.sent()
     }
 
@@ -197,7 +195,7 @@ impl Watcher {
         ENTRY_BYTES + keys.sum::<usize>() + more_ranges + text
     }
 
-    /// Returns the key in [`Entries::between_polls`].
+    /// Returns its key in the index of the polls that have ended.
     fn poll_key(&self) -> (u64, Revision, u64) {
         (self.fingerprint, self.progress.queued(), self.id)
     }
@@ -270,114 +268,10 @@ pub struct WatcherTable {
     name_changes: watch::Sender<u64>,
 }
 
-#[derive(Debug, Default)]
-struct Entries {
-    last_id: u64,
-    by_id: BTreeMap<u64, Entry>,
-    /// The IDs of the entries that have ended, oldest first.
-    absent: BTreeSet<(Instant, u64)>,
-    absent_bytes: usize,
-    absent_bytes_max: usize,
-    /// The long polls among them, by fingerprint, position and ID.
-    between_polls: BTreeSet<(u64, Revision, u64)>,
-    /// The open long polls, by fingerprint, start and ID.
-    polling: BTreeSet<(u64, Instant, u64)>,
-    /// When the latest entry ended that was forgotten for lack of memory.
-    forgotten: Option<Instant>,
-    /// When the process began to serve, if it or another member may have served clients before.
-    restarted: Option<Instant>,
-    has_had_names: bool,
-}
-
-impl Entries {
-    fn remove(&mut self, id: u64) {
-        if let Some(entry) = self.by_id.remove(&id) {
-            self.end_absence(&entry);
-        }
-    }
-
-    fn end_absence(&mut self, Entry { watcher, ended, .. }: &Entry) {
-        if let Some(ended) = *ended {
-            self.absent.remove(&(ended, watcher.id));
-            self.absent_bytes -= watcher.bytes();
-            self.between_polls.remove(&watcher.poll_key());
-        }
-    }
-
-    /// Returns the previous poll of a client, whose entry the caller must replace. Processes on one
-    /// host can have the same fingerprint, so the poll that ended closest to `after` is the most
-    /// likely one. A named poller takes the entry of another address only if that client has closed its
-    /// poll, because a client with a response may still be acting on it.
-    fn take_previous(&mut self, poll: &Watcher, after: Option<Revision>) -> Option<Entry> {
-        let fingerprint = poll.fingerprint;
-        let from_origin = |origin: u64| {
-            let range = (fingerprint, Revision(0), 0)..=(fingerprint, Revision(u64::MAX), u64::MAX);
-            let is_own = |(_, _, id): &&(u64, Revision, u64)| {
-                self.by_id.get(id).is_some_and(|entry| entry.watcher.origin() == Some(origin))
-            };
-            let own = self.between_polls.range(range).rev().take(NAMESAKES_MAX).filter(is_own);
-            let closest = own.min_by_key(|(_, position, _)| after.is_some_and(|it| *position > it));
-            closest.map(|(_, _, id)| *id)
-        };
-        let up_to = |revision: Revision| {
-            let range = (fingerprint, Revision(0), 0)..=(fingerprint, revision, u64::MAX);
-            self.between_polls.range(range).next_back().map(|(_, _, id)| *id)
-        };
-        let origin = poll.origin();
-        let own = origin.and_then(from_origin);
-        let id = own.or_else(|| after.and_then(up_to)).or_else(|| up_to(Revision(u64::MAX)))?;
-        let is_free = |entry: &&Entry| !entry.has_response || entry.watcher.origin() == origin;
-        let entry = self.by_id.get(&id).filter(is_free)?.clone();
-        self.end_absence(&entry);
-        Some(entry)
-    }
-
-    /// Whether the client of this poll has just sent the next one. A client that gives up on a poll
-    /// may do that before the member notices.
-    fn has_successor(&self, poll: &Watcher, now: Instant) -> bool {
-        let latest = self.polling.range(..=(poll.fingerprint, now, u64::MAX)).next_back();
-        latest.is_some_and(|&(other, began, _)| {
-            other == poll.fingerprint && began > poll.started && now - began < POLL_GAP_MAX
-        })
-    }
-
-    /// Whether a poller at another address has a poll with the same name and keys open.
-    fn has_namesake(&self, poll: &Watcher, now: Instant) -> bool {
-        let Some(origin) = poll.origin() else { return false };
-        let open = self.polling.range(..=(poll.fingerprint, now, u64::MAX)).rev();
-        open.take_while(|(fingerprint, ..)| *fingerprint == poll.fingerprint)
-            .take(NAMESAKES_MAX)
-            .filter_map(|(_, _, id)| Some(&self.by_id.get(id)?.watcher))
-            .any(|other| other.origin() != Some(origin) && other.abandoned().is_none())
-    }
-
-    fn remember(&mut self, watcher: &Arc<Watcher>, now: Instant, has_response: bool) {
-        let name_shared_at = if has_response && self.has_namesake(watcher, now) {
-            Some(now)
-        } else {
-            self.by_id.get(&watcher.id).and_then(|entry| entry.name_shared_at)
-        };
-        let entry =
-            Entry { watcher: Arc::clone(watcher), ended: Some(now), has_response, name_shared_at };
-        self.by_id.insert(watcher.id, entry);
-        self.absent.insert((now, watcher.id));
-        self.absent_bytes += watcher.bytes();
-        if watcher.interest.is_long_poll {
-            self.between_polls.insert(watcher.poll_key());
-        }
-        while self.absent_bytes > self.absent_bytes_max
-            && let Some(&(ended, id)) = self.absent.first()
-        {
-            self.forgotten = Some(ended);
-            self.remove(id);
-        }
-    }
-}
-
 impl WatcherTable {
     /// Creates a table that keeps `absent_bytes_max` of watchers without an open request.
     pub fn new(absent_bytes_max: usize) -> WatcherTable {
-        let entries = Mutex::new(Entries { absent_bytes_max, ..Entries::default() });
+        let entries = Mutex::new(Entries::new(absent_bytes_max));
         WatcherTable {
             entries,
             rejection_lines: LineLimit::default(),
@@ -404,9 +298,18 @@ impl WatcherTable {
         start: Revision,
         confirmation: Option<Box<Confirmation>>,
     ) -> WatcherGuard {
-        let request =
-            trace::with(|it| (it.add_watcher(), it.client.clone(), Rc::clone(&it.connection)));
-        let Some((is_blocked, client, connection)) = request else { return WatcherGuard(None) };
+        let is_long_poll = interest.is_long_poll;
+        let request = trace::with(|it| {
+            (
+                it.add_watcher(!is_long_poll),
+                it.process,
+                it.client.clone(),
+                Rc::clone(&it.connection),
+            )
+        });
+        let Some((is_blocked, process, client, connection)) = request else {
+            return WatcherGuard(None);
+        };
         if OBSERVERS.iter().any(|agent| client.key.agent.starts_with(agent.as_bytes())) {
             return WatcherGuard(None);
         }
@@ -427,8 +330,7 @@ impl WatcherTable {
         if confirmation.as_ref().is_some_and(|it| it.is_stop) {
             hasher.write_u8(0);
         }
-        let (fingerprint, now, is_long_poll) =
-            (hasher.finish(), Instant::now(), interest.is_long_poll);
+        let (fingerprint, now) = (hasher.finish(), Instant::now());
         let mut entries = lock(&self.entries);
         entries.last_id += 1;
         entries.has_had_names |= confirmation.is_some();
@@ -437,7 +339,7 @@ impl WatcherTable {
             fingerprint,
             name_fingerprint,
             client: Arc::clone(&client.key),
-            process: trace::with(|it| it.process).flatten(),
+            process,
             remote: connection.remote,
             interest,
             confirmation,
@@ -457,11 +359,9 @@ impl WatcherTable {
             half_closed: Arc::clone(&connection.half_closed),
         };
         let (mut position, mut is_repeated, mut is_continued) = (after, false, false);
-        let mut name_shared_at = None;
         if is_long_poll {
             if let Some(entry) = entries.take_previous(&watcher, after) {
-                let Entry { watcher: previous, ended, has_response, .. } = entry;
-                name_shared_at = entry.name_shared_at;
+                let &Entry { watcher: ref previous, ended, has_response, .. } = entry;
                 (watcher.id, watcher.created) = (previous.id, previous.created);
                 is_repeated = previous.rejection() == watcher.rejection();
                 let confirmed = previous.confirmed().filter(|_| previous.rejection().is_none());
@@ -482,25 +382,18 @@ impl WatcherTable {
             entries.polling.insert((fingerprint, now, watcher.id));
         }
         watcher.progress.advance(position.unwrap_or(start));
-        let watcher = Arc::new(watcher);
-        let entry = Entry {
-            watcher: Arc::clone(&watcher),
-            ended: None,
-            has_response: false,
-            name_shared_at,
-        };
-        entries.by_id.insert(watcher.id, entry);
+        let watcher = entries.open(watcher);
         drop(entries);
         if watcher.confirmation.as_ref().is_some_and(|it| !is_continued || it.exit().is_some()) {
             self.announce_names();
         }
         client.counters.watches.fetch_add(1, Relaxed);
-        WatcherGuard(Some(Box::new(Registration {
+        WatcherGuard(Some(Registration {
             table: Arc::clone(self),
             counters: Arc::clone(&client.counters),
             is_unlogged: AtomicBool::new(!is_repeated),
             watcher,
-        })))
+        }))
     }
 
     /// Calls `visit` for each entry, without holding the lock.
