@@ -2,7 +2,7 @@
 //!
 //! A read at an older revision has to undo all later changes. Each page of a list would repeat that
 //! work, although it has the same revision and the rest of the same range. A cached view shares its
-//! versions with the history, so it costs only the tree nodes that have changed since.
+//! versions with the history, so it costs only references to them, and the tree nodes that change later.
 
 use std::{
     collections::VecDeque,
@@ -15,7 +15,7 @@ use crate::{
     command::{KeyRange, V3Range},
     storage::{
         mvcc::State,
-        v3::{self, RangeOutcome, V3Error},
+        v3::{self, RangeAtRevision, RangeOutcome, V3Error},
     },
     types::Revision,
 };
@@ -27,13 +27,14 @@ const KEYS_MAX: usize = 2_000_000;
 const IDLE_CHECKS_MAX: u32 = 100;
 
 /// The views of recent paged lists, least recently used first.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct PageCache(Mutex<VecDeque<View>>);
 
-#[derive(Debug)]
 struct View {
-    /// The keys for which `state` is valid.
     keys: KeyRange,
+    revision: Revision,
+    range: RangeAtRevision,
+    /// The keys of the state from which `range` was created.
     state: Arc<State>,
     idle_checks: u32,
 }
@@ -41,31 +42,36 @@ struct View {
 impl PageCache {
     /// Estimates the cost of [`Self::range`], like [`v3::range_cost`].
     pub fn range_cost(&self, state: &State, query: &V3Range) -> usize {
-        let view = self.view(state, query);
-        v3::range_cost(view.as_deref().unwrap_or(state), query)
+        let Some((state, range)) = self.view(state, query) else {
+            return v3::range_cost(state, query);
+        };
+        let (created, deleted) = range.later_creations_and_deletions();
+        v3::range_cost(&state, &V3Range { revision: 0, ..query.clone() }) + created + deleted
     }
 
     /// Reads a range, like [`v3::range`].
     pub fn range(&self, state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
-        if query.limit <= 0 || query.keys.is_one() {
+        if !is_page(query) {
             return v3::range(state, query);
         }
         let revision = v3::revision_of(state, query.revision)?;
-        let cached = self.view(state, query);
-        let is_cached = cached.is_some();
-        let view = cached.unwrap_or_else(|| Arc::new(state.rewound(&query.keys, revision)));
-        let outcome = v3::range(&view, query)?;
-        if outcome.more && !is_cached {
-            self.insert(&query.keys, view);
+        if let Some((earlier, range)) = self.view(state, query) {
+            let outcome = v3::range_in(&earlier, &range, query);
+            return Ok(RangeOutcome { revision: state.revision, ..outcome });
         }
-        Ok(RangeOutcome { revision: state.revision, ..outcome })
+        let range = RangeAtRevision::new(state, &query.keys, revision);
+        let outcome = v3::range_in(state, &range, query);
+        if outcome.more {
+            self.insert(state, &query.keys, revision, &range);
+        }
+        Ok(outcome)
     }
 
     /// Drops the views that are idle, or that would keep compacted versions in memory.
     pub fn expire(&self, compacted: Revision) {
         let mut views = self.lock();
         let is_useful =
-            |view: &View| view.idle_checks < IDLE_CHECKS_MAX && view.state.revision >= compacted;
+            |view: &View| view.idle_checks < IDLE_CHECKS_MAX && view.revision >= compacted;
         let expired;
         (*views, expired) = views.drain(..).partition(is_useful);
         views.iter_mut().for_each(|view| view.idle_checks += 1);
@@ -80,34 +86,42 @@ impl PageCache {
     }
 
     /// Returns the view for a page after the first one.
-    fn view(&self, state: &State, query: &V3Range) -> Option<Arc<State>> {
-        if query.revision <= 0 || query.limit <= 0 {
+    fn view(&self, state: &State, query: &V3Range) -> Option<(Arc<State>, RangeAtRevision)> {
+        if query.revision <= 0 || !is_page(query) {
             return None;
         }
         let revision = v3::revision_of(state, query.revision).ok()?;
         let mut views = self.lock();
-        let at = views.iter().position(|View { keys, state, .. }| {
-            state.revision == revision
-                && keys.range_end == query.keys.range_end
-                && keys.key <= query.keys.key
+        let at = views.iter().position(|view| {
+            view.revision == revision
+                && view.keys.range_end == query.keys.range_end
+                && view.keys.key <= query.keys.key
         })?;
         let view = views.remove(at)?;
-        let state = Arc::clone(&view.state);
+        let found = (Arc::clone(&view.state), view.range.narrowed(query.keys.clone()));
         views.push_back(View { idle_checks: 0, ..view });
-        Some(state)
+        Some(found)
     }
 
-    fn insert(&self, keys: &KeyRange, state: Arc<State>) {
+    fn insert(&self, state: &State, keys: &KeyRange, revision: Revision, range: &RangeAtRevision) {
         // Copied, so that the request's buffer can be freed.
         let [key, range_end] = [&keys.key, &keys.range_end].map(|key| Bytes::copy_from_slice(key));
-        let views_max = (KEYS_MAX / state.key_count().max(1)).clamp(1, VIEWS_MAX);
+        let keys = KeyRange { key, range_end };
+        let (created, deleted) = range.later_creations_and_deletions();
+        let views_max =
+            (KEYS_MAX / (state.key_count() + created + deleted).max(1)).clamp(1, VIEWS_MAX);
+        let (range, state) = (range.narrowed(keys.clone()), Arc::new(state.without_history()));
         let mut views = self.lock();
-        views.push_back(View { keys: KeyRange { key, range_end }, state, idle_checks: 0 });
+        views.push_back(View { keys, revision, range, state, idle_checks: 0 });
         let excess = views.len().saturating_sub(views_max);
         let evicted: Vec<View> = views.drain(..excess).collect();
         drop(views);
         drop(evicted);
     }
+}
+
+fn is_page(query: &V3Range) -> bool {
+    query.limit > 0 && !query.keys.is_one() && !query.count_only
 }
 
 #[cfg(test)]
@@ -129,8 +143,8 @@ mod tests {
         for write in 0..100 {
             store.put(&format!("k{}", write % 20), "new");
         }
-        // The view of the first page does not cover `k0`, which gets one of its own.
-        for (from, cost) in [("k5", 3), ("k8", 2), ("k0", 103), ("k1", 3)] {
+        // The view of the first page does not cover `k0`, which gets one of its own. It skips ten new keys.
+        for (from, cost) in [("k5", 3), ("k8", 2), ("k0", 103), ("k1", 13)] {
             let query = page(from, listed);
             assert_eq!(cache.range_cost(&store.state, &query), cost, "{from}");
             assert_eq!(cache.range(&store.state, &query), v3::range(&store.state, &query));

@@ -65,7 +65,7 @@ fn fill(
     writer: &mut Writer<'_>,
     meta: &SnapshotMeta,
     state: &State,
-    compacted: &[KeyRecord],
+    compacted: &[&KeyRecord],
 ) -> Flow {
     writer.bucket(bucket::ALARM, |bucket| alarms(bucket, state))?;
     writer.bucket(bucket::AUTH, |bucket| {
@@ -81,7 +81,7 @@ fn fill(
         // Like etcd 3.6, keep the deletions of the compacted revision for watches that start there.
         let (earlier, last) =
             compacted.split_at(compacted.partition_point(|it| it.mod_revision < state.compacted));
-        let mut last: Vec<_> = last.iter().map(RevisionRow::of).collect();
+        let mut last: Vec<_> = last.iter().copied().map(RevisionRow::of).collect();
         last.extend(v3::compacted_deletions(state));
         last.sort_by_key(|row| row.sub);
         if state.oldest_watchable() > state.compacted {

@@ -86,10 +86,10 @@ pub trait Item: Clone {
 
 /// Iterates over items whose memory is scattered, and loads them into the CPU cache a few at a time.
 /// The processor overlaps those cache misses, whereas the work on each item would separate them.
-pub fn preloaded<T: Item>(items: &[T]) -> impl Iterator<Item = &T> {
+pub fn preloaded<'a, T: Item>(items: &[&'a T]) -> impl Iterator<Item = &'a T> {
     items.chunks(LEAF_MAX).flat_map(|chunk| {
-        chunk.iter().for_each(T::preload);
-        chunk
+        chunk.iter().copied().for_each(T::preload);
+        chunk.iter().copied()
     })
 }
 

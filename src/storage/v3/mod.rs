@@ -34,7 +34,7 @@ pub use historical_range::{RangeAtRevision, revision_of};
 pub use lease::new_lease;
 pub use outcome::{OpOutcome, TxnOutcome, V3Applied, V3ApplyOutcome, V3Outcome};
 pub use purged::{last_replacement, may_be_purged_at, uncompacted_purge};
-pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
+pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost, range_in};
 pub use revisions::{RevisionRow, compacted, compacted_deletions, later_rows, revisions};
 pub use times::{AmbiguousTime, compacted_stamp, revision_at};
 pub use trial::{apply_trial, revert_open_trials};

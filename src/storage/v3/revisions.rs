@@ -2,12 +2,12 @@
 //! deletion that survived compaction, ordered by revision and sub-revision. Members compare a hash
 //! of this table to detect inconsistencies.
 
-use super::{RangeAtRevision, V3Error, historical_range};
+use super::{V3Error, historical_range};
 use crate::{
     command::KeyRange,
     storage::{
         mvcc::{State, record::KeyRecord},
-        tree::{Item as _, preloaded},
+        tree::preloaded,
     },
     types::Revision,
 };
@@ -53,8 +53,8 @@ impl<'a> RevisionRow<'a> {
 }
 
 /// Returns the versions that were current at the compacted revision, which compaction keeps.
-pub fn compacted(state: &State) -> Vec<KeyRecord> {
-    if state.compacted.0 == 0 { Vec::new() } else { compacted_rows(state, state.compacted) }
+pub fn compacted(state: &State) -> Vec<&KeyRecord> {
+    compacted_rows(state, state.compacted)
 }
 
 /// Returns the rows of the keys that the compacted revision has deleted, if they are known.
@@ -85,22 +85,22 @@ pub fn later_rows(state: &State) -> impl Iterator<Item = RevisionRow<'_>> {
 
 /// Returns the compacted versions that were still current at `at`. If no key existed at `at`,
 /// returns all compacted versions.
-fn compacted_rows(state: &State, at: Revision) -> Vec<KeyRecord> {
+fn compacted_rows(state: &State, at: Revision) -> Vec<&KeyRecord> {
+    if state.compacted.0 == 0 {
+        return Vec::new();
+    }
     let all = KeyRange { key: "".into(), range_end: "\0".into() };
-    let mut range = RangeAtRevision::new(state, &all, at);
-    if range.iter(state, None).next().is_none() && state.compacted.0 > 0 {
-        range = RangeAtRevision::new(state, &all, state.compacted);
-    }
-    // With the revision next to each record, the sort reads no records.
+    let at = if historical_range::count_at(state, &all, at) == 0 { state.compacted } else { at };
+    let changes = historical_range::changes_after(state, &all, at);
+    let versions = state.keys.iter().chain(changes.filter_map(|change| change.before.as_ref()));
+    // With the position next to each record, the sort reads no records.
     let mut rows = Vec::with_capacity(state.key_count());
-    let records = range.iter(state, None).filter(|record| record.mod_revision <= state.compacted);
-    rows.extend(records.map(|record| (record.mod_revision, record.clone())));
-    rows.sort_unstable_by_key(|(revision, _)| *revision);
-    for revision in rows.chunk_by_mut(|one, other| one.0 == other.0) {
-        revision.iter().skip(1).for_each(|(_, record)| record.preload());
-        revision.sort_unstable_by_key(|(_, record)| record.sub());
-    }
-    let mut records: Vec<_> = rows.into_iter().map(|(_, record)| record).collect();
+    let compacted = versions.filter(|record| record.mod_revision <= state.compacted);
+    rows.extend(compacted.map(|record| (record.mod_revision, record.sub(), record)));
+    rows.sort_unstable_by(|a, b| {
+        (a.0, a.1).cmp(&(b.0, b.1)).then_with(|| a.2.key().cmp(b.2.key()))
+    });
+    let mut records: Vec<_> = rows.into_iter().map(|(.., record)| record).collect();
     records.shrink_to_fit(); // it has taken over the larger allocation
     records
 }

@@ -48,7 +48,7 @@ fn version(record: Option<&KeyRecord>) -> String {
 fn describe(state: &State) -> String {
     let mut text = format!("revision {}, compacted {}\n", state.revision, state.compacted);
     for row in v3::compacted(state) {
-        _ = writeln!(text, "kept {} = {}", row.key().escape_ascii(), version(Some(&row)));
+        _ = writeln!(text, "kept {} = {}", row.key().escape_ascii(), version(Some(row)));
     }
     for record in state.history_from(Revision(0)) {
         for change in &record.changes {

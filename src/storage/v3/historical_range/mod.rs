@@ -1,6 +1,6 @@
 //! Reads a range of keys at the current revision, or at an earlier one that is not compacted.
 
-use std::{cmp::Ordering, collections::BTreeMap, ops::Bound};
+use std::{ops::Bound, sync::Arc};
 
 use super::V3Error;
 use crate::{
@@ -38,15 +38,42 @@ pub fn revision_of(state: &State, requested: i64) -> Result<Revision, V3Error> {
 /// be stored together.
 pub struct RangeAtRevision {
     keys: KeyRange,
-    changed: Vec<ChangedKey>,
+    /// `None` if the keys have not changed since the revision.
+    later: Option<Arc<LaterChanges>>,
 }
 
-/// A key that changed after the revision.
-struct ChangedKey {
-    /// Any version of the key; only its name is used.
-    any_version: KeyRecord,
-    /// The version at the revision. `None` if the key did not exist.
-    old_version: Option<KeyRecord>,
+/// The changes to some keys after a revision. Each list is in key order.
+struct LaterChanges {
+    revision: Revision,
+    /// The versions that were current at the revision, and have been replaced or deleted.
+    superseded: Vec<KeyRecord>,
+    /// A version for each time that a key was created.
+    created: Vec<KeyRecord>,
+    /// A version for each time that a key was deleted.
+    deleted: Vec<KeyRecord>,
+}
+
+impl LaterChanges {
+    /// Returns `None` if there are no changes.
+    fn of(state: &State, keys: &KeyRange, revision: Revision) -> Option<LaterChanges> {
+        let (mut superseded, mut created, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+        if keys.is_one()
+            && let Some(now) = state.key(&keys.key)
+            && now.create_revision <= revision
+            && let Some(version) = version_at(state, now, revision)
+        {
+            superseded.extend((now.mod_revision > revision).then_some(version));
+        } else {
+            for Change { before, after } in changes_after(state, keys, revision) {
+                superseded.extend(before.as_ref().filter(|it| it.mod_revision <= revision));
+                created.extend(after.as_ref().filter(|_| before.is_none()));
+                deleted.extend(before.as_ref().filter(|_| after.is_none()));
+            }
+        }
+        let [superseded, created, deleted] = [superseded, created, deleted].map(sorted_by_key);
+        let has_changed = !superseded.is_empty() || !created.is_empty();
+        has_changed.then_some(LaterChanges { revision, superseded, created, deleted })
+    }
 }
 
 impl RangeAtRevision {
@@ -54,22 +81,24 @@ impl RangeAtRevision {
     /// revision this does no work. Otherwise it scans all later revisions or, for a single key that
     /// has existed throughout, only that key's changes.
     pub fn new(state: &State, keys: &KeyRange, revision: Revision) -> RangeAtRevision {
-        let mut range = RangeAtRevision { keys: keys.clone(), changed: Vec::new() };
-        if revision == state.revision || keys.bounds().is_none() {
-            return range;
-        }
-        if keys.is_one()
-            && let Some(now) = state.key(&keys.key)
-            && now.create_revision <= revision
-        {
-            if now.mod_revision > revision {
-                let old_version = version_at(state, now, revision);
-                range.changed.push(ChangedKey { any_version: now.clone(), old_version });
-            }
-            return range;
-        }
-        range.changed = changed_since(state, keys, revision);
-        range
+        let may_differ = revision != state.revision && keys.bounds().is_some();
+        let later = may_differ.then(|| LaterChanges::of(state, keys, revision)).flatten();
+        RangeAtRevision { keys: keys.clone(), later: later.map(Arc::new) }
+    }
+
+    /// Returns the part of the range from `keys.key` on, without scanning the history again. `keys` must
+    /// have the same end.
+    #[must_use]
+    pub fn narrowed(&self, keys: KeyRange) -> RangeAtRevision {
+        RangeAtRevision { keys, later: self.later.clone() }
+    }
+
+    /// Returns the number of times that a key was created after the revision, and that one was deleted.
+    pub fn later_creations_and_deletions(&self) -> (usize, usize) {
+        let count = |records: &[KeyRecord]| {
+            records.len() - records.partition_point(|record| record.key() < &self.keys.key[..])
+        };
+        self.later.as_ref().map_or_default(|later| (count(&later.created), count(&later.deleted)))
     }
 
     /// Returns the number of keys.
@@ -80,24 +109,26 @@ impl RangeAtRevision {
         } else {
             state.keys.count(from, to)
         };
-        self.changed.iter().fold(now, |count, changed| {
-            let now_exists = usize::from(state.key(changed.any_version.key()).is_some());
-            count + usize::from(changed.old_version.is_some()) - now_exists
-        })
+        let (created, deleted) = self.later_creations_and_deletions();
+        now + deleted - created
     }
 
     /// Returns the keys in ascending order: all, or those after the key `after`.
     pub fn iter<'a>(&'a self, state: &'a State, after: Option<&[u8]>) -> RangeIter<'a> {
         let Some((from, to)) = self.keys.bounds() else { return RangeIter::default() };
-        let from = after.map_or(from, Bound::Excluded);
-        let first = after.map_or(0, |after| {
-            self.changed.partition_point(|changed| changed.any_version.key() <= after)
-        });
-        let mut keys = RangeIter { changed: &self.changed[first..], ..RangeIter::default() };
+        let mut keys = RangeIter::default();
+        if let Some(later) = &self.later {
+            let is_skipped = |record: &KeyRecord| match after {
+                Some(after) => record.key() <= after,
+                None => record.key() < &self.keys.key[..],
+            };
+            keys.superseded = &later.superseded[later.superseded.partition_point(is_skipped)..];
+            keys.revision = Some(later.revision);
+        }
         if self.keys.is_one() {
             keys.next_current = if after.is_none() { state.key(&self.keys.key) } else { None };
         } else {
-            let mut current = state.keys.range(from, to);
+            let mut current = state.keys.range(after.map_or(from, Bound::Excluded), to);
             keys.next_current = current.next();
             keys.current = Some(current);
         }
@@ -110,7 +141,7 @@ impl RangeAtRevision {
         &'a self,
         state: &'a State,
     ) -> Option<impl Iterator<Item = &'a KeyRecord>> {
-        if !self.changed.is_empty() {
+        if self.later.is_some() {
             return None;
         }
         let range = self.keys.bounds().map(|(from, to)| state.keys.range(from, to).rev());
@@ -119,18 +150,24 @@ impl RangeAtRevision {
 }
 
 impl State {
+    /// Returns a state that has only the current keys, and so keeps no other versions in memory.
+    #[must_use]
+    pub fn without_history(&self) -> State {
+        State { keys: self.keys.clone(), revision: self.revision, ..State::new(Vec::new()) }
+    }
+
     /// Returns a state without history in which `keys` are as they were at `revision`, which must
     /// come from [`revision_of`]. Other keys are unspecified.
     #[must_use]
     pub fn rewound(&self, keys: &KeyRange, revision: Revision) -> State {
-        let mut rewound = State { keys: self.keys.clone(), revision, ..State::new(Vec::new()) };
-        for ChangedKey { any_version, old_version } in
-            RangeAtRevision::new(self, keys, revision).changed
-        {
-            match old_version {
-                Some(version) => rewound.keys.insert(version),
-                None => rewound.keys.remove(any_version.key()),
-            };
+        let mut rewound = State { revision, ..self.without_history() };
+        if let Some(later) = RangeAtRevision::new(self, keys, revision).later {
+            for version in &later.created {
+                rewound.keys.remove(version.key());
+            }
+            for version in &later.superseded {
+                rewound.keys.insert(version.clone());
+            }
         }
         rewound
     }
@@ -143,7 +180,9 @@ pub struct RangeIter<'a> {
     /// The remaining current keys. `None` for a single key, because a lookup is faster than a range
     /// scan.
     current: Option<Iter<'a, KeyRecord>>,
-    changed: &'a [ChangedKey],
+    /// Current versions that are newer than this revision are omitted. `None` if there are none.
+    revision: Option<Revision>,
+    superseded: &'a [KeyRecord],
 }
 
 impl<'a> RangeIter<'a> {
@@ -157,22 +196,16 @@ impl<'a> Iterator for RangeIter<'a> {
     type Item = &'a KeyRecord;
 
     fn next(&mut self) -> Option<&'a KeyRecord> {
+        let Some(revision) = self.revision else { return self.take_current() };
         loop {
-            let Some((first, remaining)) = self.changed.split_first() else {
-                return self.take_current();
-            };
-            let order = self
-                .next_current
-                .map_or(Ordering::Greater, |current| current.key().cmp(first.any_version.key()));
-            if order == Ordering::Less {
-                return self.take_current();
+            if let Some(first) = self.superseded.first()
+                && self.next_current.is_none_or(|current| first.key() <= current.key())
+            {
+                return self.superseded.split_off_first();
             }
-            self.changed = remaining;
-            if order == Ordering::Equal {
-                self.take_current(); // the key has changed since the revision
-            }
-            if let Some(version) = &first.old_version {
-                return Some(version);
+            let current = self.take_current()?;
+            if current.mod_revision <= revision {
+                return Some(current);
             }
         }
     }
@@ -200,34 +233,54 @@ pub(super) fn count_at(state: &State, keys: &KeyRange, revision: Revision) -> us
 }
 
 /// Returns the version at `revision` of a key that has existed ever since.
-fn version_at(state: &State, now: &KeyRecord, revision: Revision) -> Option<KeyRecord> {
+fn version_at<'a>(
+    state: &'a State,
+    now: &'a KeyRecord,
+    revision: Revision,
+) -> Option<&'a KeyRecord> {
     let mut record = now;
     while record.mod_revision > revision {
         let made = state.history.get(&record.mod_revision)?;
         record = made.change_of(record.key())?.before.as_ref()?;
     }
-    Some(record.clone())
+    Some(record)
 }
 
-/// Returns all keys of `keys` that changed after `revision`, in ascending order. The first change
-/// after the revision contains the version before it.
-fn changed_since(state: &State, keys: &KeyRange, revision: Revision) -> Vec<ChangedKey> {
-    let mut changes_by_key: BTreeMap<&[u8], (&KeyRecord, Option<&KeyRecord>)> = BTreeMap::new();
-    for record in state.history.range(Bound::Excluded(&revision), Bound::Unbounded) {
-        let changes = record.changes[record.positions_of(keys)].iter();
-        for change in changes.filter(|change| keys.contains(change.key())) {
-            let old_version = change.before.as_ref();
-            let Some(any_version) = old_version.or(change.after.as_ref()) else { continue };
-            changes_by_key.entry(change.key()).or_insert((any_version, old_version));
+/// Returns the changes to `keys` after `revision`, oldest first.
+pub(super) fn changes_after<'a>(
+    state: &'a State,
+    keys: &KeyRange,
+    revision: Revision,
+) -> impl Iterator<Item = &'a Change> {
+    let records = state.history.range(Bound::Excluded(&revision), Bound::Unbounded);
+    let changes = records.flat_map(|record| &record.changes[record.positions_of(keys)]);
+    // The callers read the previous version anyway, whereas the new one would be another cache miss.
+    changes.filter(|change| {
+        keys.contains(change.before.as_ref().map_or_else(|| change.key(), KeyRecord::key))
+    })
+}
+
+/// Sorts versions by their keys. Their memory is scattered, so it mostly compares copies of the bytes
+/// that follow the keys' common prefix.
+fn sorted_by_key(records: Vec<&KeyRecord>) -> Vec<KeyRecord> {
+    const COPIED_BYTES: usize = size_of::<u128>();
+    let mut prefix = records.first().map_or(&[][..], |record| record.key());
+    for key in records.iter().map(|record| record.key()) {
+        if !key.starts_with(prefix) {
+            prefix = &prefix[..prefix.iter().zip(key).take_while(|(a, b)| a == b).count()];
         }
     }
-    let changed = changes_by_key.into_values();
-    changed
-        .map(|(any_version, old_version)| ChangedKey {
-            any_version: any_version.clone(),
-            old_version: old_version.cloned(),
-        })
-        .collect()
+    let start_of = |record: &KeyRecord| {
+        let (rest, mut start) = (&record.key()[prefix.len()..], [0; COPIED_BYTES]);
+        let len = rest.len().min(COPIED_BYTES);
+        start[..len].copy_from_slice(&rest[..len]);
+        u128::from_be_bytes(start)
+    };
+    let mut sorted: Vec<_> = records.into_iter().map(|it| (start_of(it), it.clone())).collect();
+    sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
+    let mut records = Vec::with_capacity(sorted.len());
+    records.extend(sorted.into_iter().map(|(_, record)| record));
+    records
 }
 
 #[cfg(test)]

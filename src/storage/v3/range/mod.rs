@@ -32,19 +32,23 @@ pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
     if query.keys.is_one() && revision == state.revision {
         return Ok(current_key(state, query));
     }
+    if query.count_only && !query.keys.is_one() {
+        let (count, keys_only) = (count_at(state, &query.keys, revision) as u64, query.keys_only);
+        return Ok(RangeOutcome { count, keys_only, revision: state.revision, ..<_>::default() });
+    }
+    Ok(range_in(state, &RangeAtRevision::new(state, &query.keys, revision), query))
+}
+
+/// Like [`range`], with a `view` of the query's keys and revision that was created from `state`.
+pub fn range_in(state: &State, view: &RangeAtRevision, query: &V3Range) -> RangeOutcome {
     let mut outcome = RangeOutcome {
         revision: state.revision,
         keys_only: query.keys_only,
+        count: view.count(state) as u64,
         ..RangeOutcome::default()
     };
-    if query.count_only && !query.keys.is_one() {
-        outcome.count = count_at(state, &query.keys, revision) as u64;
-        return Ok(outcome);
-    }
-    let view = RangeAtRevision::new(state, &query.keys, revision);
-    outcome.count = view.count(state) as u64;
     if query.count_only {
-        return Ok(outcome);
+        return outcome;
     }
     let limit = limit_of(query);
     let matches_filters = |record: &&KeyRecord| passes(query, record);
@@ -69,7 +73,7 @@ pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
     }
     outcome.more = outcome.keys.len() > limit;
     outcome.keys.truncate(limit);
-    Ok(outcome)
+    outcome
 }
 
 /// Reads a single key at the current revision, as most requests do.
