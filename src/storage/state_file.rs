@@ -1,13 +1,19 @@
 //! Writes and reads a whole [`State`] as a snapshot file: the records of `mvcc::codec` in the
 //! container format of `snapshot`.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 use super::{
     disk::{Disk, READ_AHEAD_MAX, read_ahead},
     mvcc::{
         State,
-        codec::{self, CodecError, Loader},
+        codec::{self, CodecError, Loader, PreparedVersions},
     },
     snapshot::{Chunk, ConfState, SnapshotError, SnapshotMeta, SnapshotReader, SnapshotWriter},
 };
@@ -64,17 +70,20 @@ pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> Sna
     }
 }
 
-/// Durably writes `state` to a snapshot file in `dir`. Returns the file size in bytes.
+/// Durably writes `state` to a snapshot file in `dir`, as fast as possible. Returns the file size in bytes.
 pub fn save(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     meta: &SnapshotMeta,
     state: &State,
 ) -> Result<u64, SnapshotError> {
-    save_with(disk, dir, meta, state, &mut |_| ())
+    let mut writer = SnapshotWriter::create(Arc::clone(disk), dir, meta)?;
+    writer.sync_only_at_end();
+    codec::encode_parts(state, |part, remaining| writer.push_part(part, remaining))?;
+    writer.finish()
 }
 
-/// Like [`save`], but also calls `on_record` with the length of each record.
+/// Like [`save`], for a running member: it does not delay the syncs of the WAL, and calls `on_record` with the length of each record.
 pub fn save_with(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -122,8 +131,20 @@ pub fn load_while(
 
     let (mut loader, mut record_error) = (Some(loader), None);
     let (used_buffers, free_buffers) = crossbeam_channel::bounded(READ_AHEAD_MAX);
-    let take = |chunk: Chunk| {
+    let queued = AtomicUsize::new(0);
+    let read = || {
+        let chunk = reader.chunk(free_buffers.try_recv().unwrap_or_default())?;
+        // While the loader is behind, this thread does a part of its work, so that both cores are used.
+        let is_loader_behind = queued.fetch_add(1, Relaxed) >= READ_AHEAD_MAX / 2;
+        Ok::<_, SnapshotError>(chunk.map(|chunk| {
+            let prepared = is_loader_behind.then(|| PreparedVersions::of(chunk.whole_records()));
+            (prepared.unwrap_or_default(), chunk)
+        }))
+    };
+    let take = |(prepared, chunk): (PreparedVersions, Chunk)| {
+        queued.fetch_sub(1, Relaxed);
         if let (Some(loader), None) = (&mut loader, &record_error) {
+            loader.use_prepared(prepared);
             record_error = chunk
                 .parts()
                 .try_for_each(|(part, remaining)| loader.push_part(part, remaining))
@@ -133,7 +154,7 @@ pub fn load_while(
         let _ = used_buffers.try_send(chunk.into_buffer()); // dropped if the channel is full
         Ok(())
     };
-    read_ahead(|| reader.chunk(free_buffers.try_recv().unwrap_or_default()), take)?;
+    read_ahead(read, take)?;
     let state = record_error.map_or_else(|| loader.map(Loader::finish).transpose(), Err);
     state.map_err(|error| StateFileError::State { name, error })
 }

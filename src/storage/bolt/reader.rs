@@ -248,7 +248,7 @@ impl Database {
         }
         let at = number * page_bytes; // cannot overflow: the page is within the file
         buffer.clear();
-        self.append(buffer, at, HEADER_BYTES)?;
+        self.append(buffer, at, STEP_BYTES.min(page_bytes as usize))?;
         let header = PageHeader::decode(buffer).ok_or(corrupt(number, PageCorruption::Missing))?;
         if header.page != number {
             return Err(corrupt(number, PageCorruption::Number(header.page)));

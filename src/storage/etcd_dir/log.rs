@@ -85,7 +85,7 @@ pub(super) fn read(
     let first = segments.iter().rposition(|&(_, index)| index <= snapshot.0);
     let first = first.ok_or(EtcdDirError::Gap { expected: snapshot.next() })?;
     let mut log = Log::default();
-    let mut crc = 0;
+    let (mut crc, mut previous) = (0, Bytes::new());
     let path = |(sequence, index)| dir.join(format!("{sequence:016x}-{index:016x}.wal"));
     for (at, &name) in segments.iter().enumerate().skip(first) {
         if at > first && name.0 != segments[at - 1].0 + 1 {
@@ -93,12 +93,13 @@ pub(super) fn read(
             return Err(EtcdDirError::MissingSegment(dir.join(format!("{missing:016x}-….wal"))));
         }
         let path = path(name);
-        let bytes =
-            read_file(disk, &path, SEGMENT_BYTES_MAX)?.map_err(|size| EtcdDirError::Log {
+        let bytes = read_file(disk, &path, SEGMENT_BYTES_MAX, previous)?.map_err(|size| {
+            EtcdDirError::Log {
                 path: path.clone(),
                 offset: 0,
                 corruption: LogCorruption::Size(size),
-            })?;
+            }
+        })?;
         let mut segment = Segment { bytes, offset: 0, crc, is_newest: at + 1 == segments.len() };
         loop {
             let offset = segment.offset;
@@ -115,6 +116,7 @@ pub(super) fn read(
             })?;
         }
         crc = segment.crc;
+        previous = segment.bytes;
     }
     // The leader's snapshot has replaced entries of an earlier term.
     if log.entries.first().is_some_and(|entry| Term(entry.term) < log.before.0) {
@@ -127,7 +129,7 @@ pub(super) fn read(
 pub(super) fn read_tail(disk: &dyn Disk, dir: &Path) -> Option<Log> {
     let names = disk.list(dir).ok()?;
     names.iter().rev().filter(|name| parse_name(name).is_some()).find_map(|name| {
-        let bytes = read_file(disk, &dir.join(name), SEGMENT_BYTES_MAX).ok()?.ok()?;
+        let bytes = read_file(disk, &dir.join(name), SEGMENT_BYTES_MAX, Bytes::new()).ok()?.ok()?;
         let mut segment = Segment { bytes, offset: 0, crc: 0, is_newest: false };
         let mut log = Log::default();
         while let Ok(Some(record)) = segment.next()

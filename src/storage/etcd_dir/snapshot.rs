@@ -63,7 +63,7 @@ pub(super) fn list_with_indexes(
 
 /// Reads a snapshot.
 pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Snapshot, EtcdDirError> {
-    let bytes = read_file(disk, path, FILE_BYTES_MAX)?;
+    let bytes = read_file(disk, path, FILE_BYTES_MAX, <_>::default())?;
     let snapshot = bytes.map_err(SnapshotCorruption::Size).and_then(parse);
     snapshot.map_err(|corruption| EtcdDirError::Snapshot { path: path.to_owned(), corruption })
 }

@@ -77,6 +77,11 @@ impl Chunk {
         }))
     }
 
+    /// Returns the records, unless this is a part of one.
+    pub(in crate::storage) fn whole_records(&self) -> impl Iterator<Item = &[u8]> {
+        self.parts().filter(|_| self.remaining.is_none()).map(|(record, _)| record)
+    }
+
     /// Returns the buffer so that it can be reused for another chunk.
     pub(in crate::storage) fn into_buffer(self) -> Vec<u8> {
         self.bytes

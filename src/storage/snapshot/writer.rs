@@ -40,6 +40,8 @@ pub struct SnapshotWriter {
     /// The number of bytes written.
     offset: u64,
     synced: u64,
+    /// The number of bytes between syncs.
+    sync_bytes: u64,
     finished: bool,
 }
 
@@ -75,6 +77,7 @@ impl SnapshotWriter {
             footer: SnapshotFooter::default(),
             offset: 0,
             synced: 0,
+            sync_bytes: SYNC_BYTES,
             finished: false,
         };
         rmp_serde::encode::write(&mut writer.buffer, meta).expect("a Vec takes all bytes");
@@ -88,6 +91,11 @@ impl SnapshotWriter {
     #[doc(hidden)]
     pub fn limit_chunks(&mut self, record_bytes_max: u64) {
         self.record_bytes_max = record_bytes_max;
+    }
+
+    /// Leaves all syncing to [`SnapshotWriter::finish`], which is faster if no WAL has to wait for it.
+    pub fn sync_only_at_end(&mut self) {
+        self.sync_bytes = u64::MAX;
     }
 
     pub fn push(&mut self, record: &[u8]) -> Result<(), SnapshotError> {
@@ -191,7 +199,7 @@ impl SnapshotWriter {
     }
 
     fn sync_if_due(&mut self) -> Result<(), DiskError> {
-        if self.offset - self.synced >= SYNC_BYTES {
+        if self.offset - self.synced >= self.sync_bytes {
             self.file.sync_data()?;
             self.synced = self.offset;
         }

@@ -8,7 +8,8 @@ use smallvec::SmallVec;
 
 use super::{
     COMPACTED, ChangeWire, CodecError, DIR, ENDED_TRIAL, HEAD, Head, InlineKey, KEPT_CHANGE, KEY,
-    KeyWire, LEASE, REVISION, RevisionWire, TAIL, TRACKING, TRIAL, Tail, fast_path, state_of,
+    KeyWire, LEASE, PreparedVersions, REVISION, RevisionWire, TAIL, TRACKING, TRIAL, Tail,
+    fast_path, state_of,
 };
 use crate::{
     storage::{
@@ -49,6 +50,7 @@ pub struct Loader {
     pub(super) partial: Option<PartialRecord>,
     /// A state whose versions are reused.
     pub(super) shared: Option<Arc<State>>,
+    prepared: PreparedVersions,
 }
 
 /// A record of which only some parts have arrived.
@@ -68,6 +70,11 @@ impl Loader {
     /// together need little more memory than their differences.
     pub fn sharing(state: Arc<State>) -> Loader {
         Loader { shared: Some(state), ..Loader::default() }
+    }
+
+    /// Takes the versions of the next records from `prepared`, until the next call.
+    pub fn use_prepared(&mut self, prepared: PreparedVersions) {
+        self.prepared = prepared;
     }
 
     /// Adds the next record.
@@ -231,7 +238,7 @@ impl Loader {
         if !(Revision(2)..=last).contains(&wire.modified) {
             return Err(self.misplaced("has a revision that does not exist"));
         }
-        let record = wire.to_record();
+        let record = self.prepared.take(wire);
         let shared = self.shared.as_deref().and_then(|state| {
             let written = state.history.get(&wire.modified);
             let written = written.and_then(|revision| revision.change_of(wire.key)?.after.as_ref());

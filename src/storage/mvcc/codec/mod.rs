@@ -12,6 +12,7 @@ mod fast_path;
 mod kept;
 mod loader;
 mod parts;
+mod prepared;
 mod scanner;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ mod trials;
 pub use delta::{accounts_hash, apply_delta, encode_delta, keys_hash};
 pub use extras::{ExtrasLoader, RevisionExtras, encode_extras};
 pub use loader::Loader;
+pub use prepared::PreparedVersions;
 pub use scanner::{ScannedState, Scanner};
 
 use std::{collections::BTreeSet, sync::Arc};
