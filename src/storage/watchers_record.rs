@@ -20,7 +20,8 @@ pub struct StoredName {
     pub name: String,
     pub user: String,
     /// Identifies the loop on all members.
-    pub fingerprint: u64,
+    #[serde(rename = "fingerprint")]
+    pub identity_hash: u64,
     /// The random ID of a command's process.
     pub process: Option<u64>,
 }
@@ -62,7 +63,7 @@ mod tests {
     fn version_1_is_read_and_any_corruption_is_noticed() {
         let golden = include_bytes!("../../tests/golden/formats/watchers-v1");
         let (name, user) = ("web-1".to_owned(), "web".to_owned());
-        let name = StoredName { name, user, fingerprint: 7, process: Some(9) };
+        let name = StoredName { name, user, identity_hash: 7, process: Some(9) };
         let watchers = vec![(vec![KeyRange::of_prefix(b"/a/")], [name].into())];
         let record = WatchersRecord { member: MemberId(1), watchers };
         assert_eq!(record.encode().as_bytes(), golden);

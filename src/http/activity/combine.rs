@@ -69,7 +69,7 @@ pub fn watchers(
     let named = named_watchers(&mut responses, missing, limit, wait);
     let mut report = WatchersReport { named, unavailable, ..WatchersReport::default() };
     let mut replaced = BTreeSet::new();
-    // For each fingerprint, its polls and the names of the members that have any.
+    // For each identity hash, its polls and the names of the members that have any.
     let mut polls = BTreeMap::<u64, (Polls, Vec<&str>)>::new();
     for (member, part) in &responses {
         report.total += part.total;
@@ -79,16 +79,16 @@ pub fn watchers(
         let has_returned = |absence: &&Absence| {
             let others =
                 responses.iter().filter(|it| it.0.id != member.id || !absence.is_long_poll);
-            let mut arrivals = others.filter_map(|it| it.1.arrivals.get(&absence.fingerprint));
+            let mut arrivals = others.filter_map(|it| it.1.arrivals.get(&absence.identity_hash));
             arrivals.any(|arrival| absence.is_continued_by(arrival))
         };
-        for (fingerprint, of_member) in &part.polls {
-            let (sum, members) = polls.entry(*fingerprint).or_default();
+        for (identity_hash, of_member) in &part.polls {
+            let (sum, members) = polls.entry(*identity_hash).or_default();
             sum.add(*of_member);
             members.push(&member.name);
         }
         for absence in part.absent.iter().filter(has_returned) {
-            polls.entry(absence.fingerprint).or_default().0.has_gap = true;
+            polls.entry(absence.identity_hash).or_default().0.has_gap = true;
             replaced.insert((member.id.0, absence.id));
             report.total -= 1;
             report.behind -= usize::from(absence.is_behind);

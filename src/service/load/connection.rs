@@ -33,7 +33,7 @@ pub struct TrackedClient {
     pub key: Arc<ClientKey>,
     /// Its counters, which other clients share if the table is full.
     pub counters: Arc<ClientCounters>,
-    /// A hasher that has been given `key`, for the fingerprints of its watchers.
+    /// A hasher that has been given `key`, for the identity hashes of its watchers.
     pub hasher: DefaultHasher,
 }
 

@@ -16,12 +16,13 @@ use tokio::time::Instant;
 
 use super::table::Entry;
 
-/// A member's watchers that have one fingerprint.
+/// A member's watchers that have one identity hash.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Lookalikes {
     /// A hash of their client or name, without the keys.
     client: u64,
-    fingerprint: u64,
+    #[serde(rename = "fingerprint")]
+    identity_hash: u64,
     /// The number of connections on which they have a request open.
     open: usize,
     /// How many of these have been open since before the other members computed their parts.
@@ -31,7 +32,7 @@ pub struct Lookalikes {
 /// Collects the [`Lookalikes`] of a member.
 #[derive(Default)]
 pub struct LookalikeCollector {
-    /// By client and fingerprint, the longest time for which each connection has had a request open.
+    /// By client and identity hash, the longest time that each connection has had a request open.
     groups: BTreeMap<(u64, u64), BTreeMap<Option<SocketAddr>, Duration>>,
 }
 
@@ -47,7 +48,7 @@ impl LookalikeCollector {
             Some(confirmation) => (&watcher.client.user, &confirmation.name).hash(&mut hasher),
             None => watcher.client.hash(&mut hasher),
         }
-        let connections = self.groups.entry((hasher.finish(), watcher.fingerprint)).or_default();
+        let connections = self.groups.entry((hasher.finish(), watcher.identity_hash)).or_default();
         if entry.ended.is_none() {
             let longest = connections.entry(watcher.remote).or_default();
             *longest = (now - watcher.started).max(*longest);
@@ -56,9 +57,9 @@ impl LookalikeCollector {
 
     /// Returns the groups. The members' parts of a report may be `skew` apart.
     pub fn finish(self, skew: Duration) -> Vec<Lookalikes> {
-        let groups = self.groups.into_iter().map(|((client, fingerprint), connections)| {
+        let groups = self.groups.into_iter().map(|((client, identity_hash), connections)| {
             let settled = connections.values().filter(|age| **age >= skew).count();
-            Lookalikes { client, fingerprint, open: connections.len(), settled }
+            Lookalikes { client, identity_hash, open: connections.len(), settled }
         });
         groups.collect()
     }
@@ -72,7 +73,7 @@ pub fn count<'a>(
     let mut settled = BTreeMap::<(u64, u64), usize>::new();
     let mut programs = BTreeMap::<u64, usize>::new();
     for group in lookalikes {
-        let sum = settled.entry((group.client, group.fingerprint)).or_default();
+        let sum = settled.entry((group.client, group.identity_hash)).or_default();
         *sum += group.settled;
         let least = programs.entry(group.client).or_insert(1);
         *least = (*least).max(group.open).max(*sum);
@@ -96,9 +97,9 @@ mod tests {
         ] {
             let groups: Vec<_> = groups
                 .iter()
-                .map(|&(client, fingerprint, open, settled)| Lookalikes {
+                .map(|&(client, identity_hash, open, settled)| Lookalikes {
                     client,
-                    fingerprint,
+                    identity_hash,
                     open,
                     settled,
                 })

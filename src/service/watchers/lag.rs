@@ -74,8 +74,8 @@ pub struct MemberWatchers {
     pub behind: usize,
     /// The watchers that have no open request.
     pub absent: Vec<Absence>,
-    /// For each fingerprint, the last watcher with it that has arrived. Omitted if that was before
-    /// all absences.
+    /// For each identity hash, the last watcher with it that has arrived. Omitted if that was
+    /// before all absences.
     pub arrivals: BTreeMap<u64, Arrival>,
     /// Whether watchers have been forgotten for lack of memory.
     pub is_incomplete: bool,
@@ -84,7 +84,7 @@ pub struct MemberWatchers {
     /// Whether a proxy has sent one of the polls for several clients. Only the first page says so.
     #[serde(default)] // 0.10.0 does not send it
     pub has_shared_polls: bool,
-    /// The long polls, by fingerprint.
+    /// The long polls, by identity hash.
     pub polls: BTreeMap<u64, Polls>,
     /// The process of each open watch that names one.
     pub processes: Vec<u64>,
@@ -111,7 +111,8 @@ pub struct Absence {
     /// The watcher's ID.
     pub id: u64,
     /// The hash of its client and its keys.
-    pub fingerprint: u64,
+    #[serde(rename = "fingerprint")]
+    pub identity_hash: u64,
     /// The time since its request ended.
     pub seconds: f64,
     /// The revision that it has been sent.
@@ -198,15 +199,15 @@ pub fn report(
         report.processes.extend(watcher.process.filter(|_| ended.is_none()));
         lookalikes.add(entry, now);
         report.behind += usize::from(is_behind);
-        let (id, fingerprint) = (watcher.id, watcher.fingerprint);
+        let (id, identity_hash) = (watcher.id, watcher.identity_hash);
         if is_long_poll {
-            report.polls.entry(fingerprint).or_default().add(entry.polls(now));
+            report.polls.entry(identity_hash).or_default().add(entry.polls(now));
         }
         if let Some(ended) = ended {
             let seconds = (now - *ended).as_secs_f64();
             report.absent.push(Absence {
                 id,
-                fingerprint,
+                identity_hash,
                 seconds,
                 sent: sent.0,
                 is_long_poll,
@@ -216,7 +217,7 @@ pub fn report(
         if now - watcher.present_since < RETENTION {
             let seconds = (now - watcher.present_since).as_secs_f64();
             let arrival = Arrival { seconds, sent: sent.0, is_open: ended.is_none() };
-            let latest = report.arrivals.entry(fingerprint).or_insert(arrival);
+            let latest = report.arrivals.entry(identity_hash).or_insert(arrival);
             if seconds < latest.seconds {
                 *latest = arrival;
             }
@@ -248,15 +249,15 @@ fn remove_earlier_addresses(entries: &mut Vec<(bool, Revision, Entry)>, now: Ins
     for (_, _, entry) in entries.iter() {
         let Some(origin) = entry.watcher.origin() else { continue };
         let poll = (entry.watcher.started, origin);
-        let known = latest.entry(entry.watcher.fingerprint).or_insert(poll);
+        let known = latest.entry(entry.watcher.identity_hash).or_insert(poll);
         *known = poll.max(*known);
-        shared.extend(entry.is_name_shared(now).then_some(entry.watcher.fingerprint));
+        shared.extend(entry.is_name_shared(now).then_some(entry.watcher.identity_hash));
     }
     entries.retain(|(_, _, Entry { watcher, ended, .. })| {
-        let is_followed = latest.get(&watcher.fingerprint).is_some_and(|&(started, origin)| {
+        let is_followed = latest.get(&watcher.identity_hash).is_some_and(|&(started, origin)| {
             watcher.origin() != Some(origin) && ended.is_some_and(|ended| ended <= started)
         });
-        !is_followed || shared.contains(&watcher.fingerprint)
+        !is_followed || shared.contains(&watcher.identity_hash)
     });
 }
 

@@ -61,10 +61,10 @@ impl NameList {
 
     /// Returns the names that must outlast a restart.
     pub fn to_stored(&self) -> StoredNames {
-        let stored = |(name, user, fingerprint, process): (&str, &str, _, _)| StoredName {
+        let stored = |(name, user, identity_hash, process): (&str, &str, _, _)| StoredName {
             name: name.to_owned(),
             user: user.to_owned(),
-            fingerprint,
+            identity_hash,
             process,
         };
         let groups = self.groups.iter().map(|(ranges, requests)| {
@@ -107,8 +107,8 @@ impl RememberedNames {
     /// Records the watchers that this member had before its restart. They count from now on.
     pub fn restore_own(&self, stored: StoredNames) {
         let requests = stored.into_iter().flat_map(|(ranges, names)| {
-            names.into_iter().map(move |StoredName { name, user, fingerprint, process }| {
-                (ranges.clone(), NamedRequest::of_name(name, user, fingerprint, process))
+            names.into_iter().map(move |StoredName { name, user, identity_hash, process }| {
+                (ranges.clone(), NamedRequest::of_name(name, user, identity_hash, process))
             })
         });
         *lock(&self.own) = Some((Instant::now(), Arc::new(NameList::new(0, requests))));
@@ -133,7 +133,8 @@ impl RememberedNames {
             });
         }
         if let Some((since, earlier)) = lock(&self.own).clone() {
-            let identity = |(.., fingerprint, process): (&str, &str, _, _)| (fingerprint, process);
+            let identity =
+                |(.., identity_hash, process): (&str, &str, _, _)| (identity_hash, process);
             let mut returned: Vec<_> =
                 requests.iter().filter_map(|(_, it)| it.to_name().map(identity)).collect();
             returned.sort_unstable();

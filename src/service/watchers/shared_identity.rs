@@ -1,9 +1,9 @@
 //! Detects long-poll clients that can hide each other.
 //!
-//! Polls belong together if they have the same fingerprint. If several clients share one and move
+//! Polls belong together if they have the same identity hash. If several clients share one and move
 //! between members, as behind a proxy that does not set `X-Forwarded-For`, the poll of one passes
 //! for the return of another that is stuck. One client has at most one poll open, so such clients
-//! show in the total time for which the fingerprint's polls were open on all members.
+//! show in the total time for which the polls with that hash were open on all members.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn weighted(period: Duration) -> f64 {
     DECAY_SECONDS * -(-period.as_secs_f64() / DECAY_SECONDS).exp_m1()
 }
 
-/// The long polls with one fingerprint.
+/// The long polls with one identity hash.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Polls {
     /// Their weighted open time.

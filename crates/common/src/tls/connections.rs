@@ -42,7 +42,7 @@ const NAME_CHARS_MAX: usize = 64;
 const HANDSHAKE_SECONDS_MAX: i64 = 60;
 
 /// The SHA-256 hash of a certificate chain.
-type Fingerprint = [u8; digest::SHA256_OUTPUT_LEN];
+type ChainDigest = [u8; digest::SHA256_OUTPUT_LEN];
 
 /// The tasks that wait to read, by connection ID.
 type Readers = BTreeMap<u64, Arc<AtomicWaker>>;
@@ -56,7 +56,7 @@ struct Registry {
     crls: Vec<RevocationList>,
     /// The CAs of the last reload, and its time.
     trusted: Option<(Arc<TrustedCas>, Timestamp)>,
-    chains: BTreeMap<Fingerprint, (Arc<PresentedChain>, Readers)>,
+    chains: BTreeMap<ChainDigest, (Arc<PresentedChain>, Readers)>,
     /// The certificate of each client's latest handshake, and the number of its open connections.
     clients: BTreeMap<ClientKey, (Arc<PresentedChain>, usize)>,
     last_id: u64,
@@ -71,13 +71,13 @@ enum ClientKey {
     /// the same common name and address shows what the older ones will reconnect with.
     ShortLived(String, Option<IpAddr>),
     /// An operator may have tried the new files without restarting the application.
-    LongLived(Fingerprint),
+    LongLived(ChainDigest),
 }
 
 /// A certificate chain, shared by all connections that presented it.
 #[derive(Debug)]
 struct PresentedChain {
-    fingerprint: Fingerprint,
+    digest: ChainDigest,
     common_name: String,
     ca_key_id: String,
     lifetime: Option<Lifetime>,
@@ -94,12 +94,12 @@ impl PresentedChain {
         for der in chain {
             hash.update(der);
         }
-        let mut fingerprint = Fingerprint::default();
-        fingerprint.copy_from_slice(hash.finish().as_ref());
+        let mut digest = ChainDigest::default();
+        digest.copy_from_slice(hash.finish().as_ref());
         let name = chain.first().and_then(identity_of).and_then(|it| it.common_name);
         let parsed: Vec<_> = chain.iter().filter_map(|der| parse_certificate(der).ok()).collect();
         PresentedChain {
-            fingerprint,
+            digest,
             common_name: name.unwrap_or_default().chars().take(NAME_CHARS_MAX).collect(),
             ca_key_id: parsed.first().and_then(authority_key_id).unwrap_or_default(),
             lifetime: parsed.first().map(Lifetime::of),
@@ -114,7 +114,7 @@ impl PresentedChain {
         if self.lifetime.is_some_and(Lifetime::is_short) {
             ClientKey::ShortLived(self.common_name.clone(), address)
         } else {
-            ClientKey::LongLived(self.fingerprint)
+            ClientKey::LongLived(self.digest)
         }
     }
 
@@ -169,7 +169,7 @@ impl OpenConnections {
         registry.logins.record(chain.login_key(), now.as_millisecond());
         registry.last_id += 1;
         let (id, reader) = (registry.last_id, Arc::default());
-        let entry = registry.chains.entry(chain.fingerprint);
+        let entry = registry.chains.entry(chain.digest);
         let (chain, readers) = entry.or_insert_with(|| (Arc::new(chain), Readers::new()));
         readers.insert(id, Arc::clone(&reader));
         let chain = Arc::clone(chain);
@@ -237,8 +237,8 @@ impl OpenConnections {
         // Handshakes must not wait for the signature checks.
         drop(registry);
         let retired = open.iter().filter(|chain| chain.is_retired_by(&trusted));
-        let retired: BTreeSet<Fingerprint> = retired.map(|chain| chain.fingerprint).collect();
-        let closed = self.lock().close(|chain| retired.contains(&chain.fingerprint));
+        let retired: BTreeSet<ChainDigest> = retired.map(|chain| chain.digest).collect();
+        let closed = self.lock().close(|chain| retired.contains(&chain.digest));
         for (chain, connections) in closed {
             let common_name = chain.common_name.as_str();
             info!(common_name, connections, "closed the connections of a retired CA's certificate");
@@ -283,7 +283,7 @@ struct Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         let mut registry = self.connections.lock();
-        if let Entry::Occupied(mut entry) = registry.chains.entry(self.chain.fingerprint) {
+        if let Entry::Occupied(mut entry) = registry.chains.entry(self.chain.digest) {
             let (_, readers) = entry.get_mut();
             readers.remove(&self.id);
             if readers.is_empty() {
@@ -452,7 +452,7 @@ mod tests {
             let connect = |(name, host, serial): (&str, u8, u8)| {
                 let not_after = END + i64::from(serial) * days * 86_400;
                 let chain = PresentedChain {
-                    fingerprint: [serial; _],
+                    digest: [serial; _],
                     common_name: name.to_owned(),
                     ca_key_id: String::new(),
                     lifetime: Some(Lifetime { not_after, not_before: not_after - days * 86_400 }),

@@ -1,8 +1,8 @@
 //! Decides what each named watcher has done with a change, from its requests on all members.
 //!
-//! A watcher can have several loops, each for other keys and with its own fingerprint, and several
-//! processes can run the same loop. Only the latest request of each process counts, and a watcher has
-//! applied a change once all of its processes have, in all loops.
+//! A watcher can have several loops, each for other keys and with its own identity hash, and
+//! several processes can run the same loop. Only the latest request of each process counts, and a
+//! watcher has applied a change once all of its processes have, in all loops.
 //!
 //! Commands name their process. Pollers do not, and one poller's address can change, as behind a TCP
 //! load balancer. Addresses therefore tell pollers apart only if polls have been open at the same time.
@@ -27,7 +27,7 @@ pub fn combine(
 ) -> NamedWatchers {
     let mut loops = BTreeMap::<u64, Vec<NamedRequest>>::new();
     for request in requests {
-        loops.entry(request.fingerprint).or_default().push(request);
+        loops.entry(request.identity_hash).or_default().push(request);
     }
     let of_loop = |requests| worst_of(&latest_of_each_process(requests), wait);
     let mut loops: Vec<_> = loops.into_values().filter_map(of_loop).collect();

@@ -30,7 +30,7 @@ pub struct Sighting<'a> {
     pub confirmation: &'a Confirmation,
     pub user: &'a str,
     /// A hash that all requests of one watcher for the same keys share.
-    pub fingerprint: u64,
+    pub identity_hash: u64,
     /// A hash of the client's address, if it is a poller.
     pub origin: Option<u64>,
     /// Its polls on this member, if it is a poller.
@@ -55,7 +55,8 @@ pub struct Sighting<'a> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NamedRequest {
     /// A hash that all requests of one watcher for the same keys share.
-    pub(super) fingerprint: u64,
+    #[serde(rename = "fingerprint")]
+    pub(super) identity_hash: u64,
     /// A hash of the client's address, if it is a poller. Release 0.10.0 omits it.
     #[serde(default)]
     pub(super) origin: Option<u64>,
@@ -131,7 +132,7 @@ impl NamedRequest {
         }
         let seconds = |(from, to): (Duration, Duration)| (from.as_secs_f64(), to.as_secs_f64());
         let mut request = NamedRequest {
-            fingerprint: sighting.fingerprint,
+            identity_hash: sighting.identity_hash,
             origin: sighting.origin,
             polls: sighting.polls,
             is_name_shared: sighting.is_name_shared,
@@ -153,12 +154,12 @@ impl NamedRequest {
         request
     }
 
-    /// Returns a request that shows only that a watcher was there a moment ago. It has the fingerprint of
-    /// a loop, and the ID of a process if the watcher has named one.
-    pub fn of_name(name: String, user: String, fingerprint: u64, process: Option<u64>) -> Self {
+    /// Returns a request that shows only that a watcher was there a moment ago. It has the
+    /// identity hash of a loop, and the ID of a process if the watcher has named one.
+    pub fn of_name(name: String, user: String, identity_hash: u64, process: Option<u64>) -> Self {
         let watcher = NamedWatcher { name, user, ..NamedWatcher::default() };
         let process = process.map(|id| (id, 0));
-        NamedRequest { fingerprint, watcher, process, ..NamedRequest::default() }
+        NamedRequest { identity_hash, watcher, process, ..NamedRequest::default() }
     }
 
     /// Returns the arguments of [`Self::of_name`], unless the watcher has left or closed its request.
@@ -168,7 +169,7 @@ impl NamedRequest {
         let has_closed = *absence == Some(AbsenceKind::Closed)
             && self.absent_seconds() >= CONFIRM_GAP_MAX.as_secs_f64();
         (!self.is_stopped && !has_closed)
-            .then(|| (&**name, &**user, self.fingerprint, self.process.map(|(id, _)| id)))
+            .then(|| (&**name, &**user, self.identity_hash, self.process.map(|(id, _)| id)))
     }
 
     /// Removes all but the facts that the watcher exists, and when it was seen.

@@ -48,7 +48,7 @@ fn check(case: &str, requests: impl Into<Vec<NamedRequest>>, expected: &[Verdict
 
 #[test]
 fn the_latest_poll_of_each_loop_counts() {
-    let other_loop = |request| NamedRequest { fingerprint: 2, ..request };
+    let other_loop = |request| NamedRequest { identity_hash: 2, ..request };
     let mut other_user = other_loop(open(Rejected, 2.0));
     other_user.watcher.user = "bob".to_owned();
     let cases: [(_, _, &[Verdict]); 7] = [
@@ -162,12 +162,13 @@ fn a_poller_counts_between_polls_until_it_says_that_it_has_stopped() {
 
 #[test]
 fn the_holder_of_a_lock_is_listed_before_those_that_wait() {
-    let requests = [(1, LockState::Waiting), (2, LockState::Holding)].map(|(fingerprint, lock)| {
-        let mut request = NamedRequest { fingerprint, ..open(Pending, 1.0) };
-        request.watcher.name = format!("web-{fingerprint}");
-        request.watcher.lock = Some(lock);
-        request
-    });
+    let requests =
+        [(1, LockState::Waiting), (2, LockState::Holding)].map(|(identity_hash, lock)| {
+            let mut request = NamedRequest { identity_hash, ..open(Pending, 1.0) };
+            request.watcher.name = format!("web-{identity_hash}");
+            request.watcher.lock = Some(lock);
+            request
+        });
     let named = combine(requests, 1, Duration::ZERO);
     assert_eq!((named.pending, named.watchers[0].lock), (2, Some(LockState::Holding)));
 }

@@ -22,9 +22,9 @@ pub(super) struct Entries {
     pub absent: BTreeSet<(Instant, u64)>,
     pub absent_bytes: usize,
     pub absent_bytes_max: usize,
-    /// The long polls among them, by fingerprint, position and ID.
+    /// The long polls among them, by identity hash, position and ID.
     between_polls: BTreeSet<(u64, Revision, u64)>,
-    /// The open long polls, by fingerprint, start and ID.
+    /// The open long polls, by identity hash, start and ID.
     pub polling: BTreeSet<(u64, Instant, u64)>,
     /// When the latest entry ended that was forgotten for lack of memory.
     pub forgotten: Option<Instant>,
@@ -75,13 +75,14 @@ impl Entries {
     }
 
     /// Returns the previous poll of a client, whose entry the caller must open again. Processes on one
-    /// host can have the same fingerprint, so the poll that ended closest to `after` is the most
+    /// host can have the same identity hash, so the poll that ended closest to `after` is the most
     /// likely one. A named poller takes the entry of another address only if that client has closed its
     /// poll, because a client with a response may still be acting on it.
     pub fn take_previous(&mut self, poll: &Watcher, after: Option<Revision>) -> Option<&Entry> {
-        let fingerprint = poll.fingerprint;
+        let identity_hash = poll.identity_hash;
         let from_origin = |origin: u64| {
-            let range = (fingerprint, Revision(0), 0)..=(fingerprint, Revision(u64::MAX), u64::MAX);
+            let range =
+                (identity_hash, Revision(0), 0)..=(identity_hash, Revision(u64::MAX), u64::MAX);
             let is_own = |(_, _, id): &&(u64, Revision, u64)| {
                 self.by_id.get(id).is_some_and(|entry| entry.watcher.origin() == Some(origin))
             };
@@ -90,7 +91,7 @@ impl Entries {
             closest.map(|(_, _, id)| *id)
         };
         let up_to = |revision: Revision| {
-            let range = (fingerprint, Revision(0), 0)..=(fingerprint, revision, u64::MAX);
+            let range = (identity_hash, Revision(0), 0)..=(identity_hash, revision, u64::MAX);
             self.between_polls.range(range).next_back().map(|(_, _, id)| *id)
         };
         let origin = poll.origin();
@@ -105,17 +106,17 @@ impl Entries {
     /// Whether the client of this poll has just sent the next one. A client that gives up on a poll
     /// may do that before the member notices.
     pub fn has_successor(&self, poll: &Watcher, now: Instant) -> bool {
-        let latest = self.polling.range(..=(poll.fingerprint, now, u64::MAX)).next_back();
+        let latest = self.polling.range(..=(poll.identity_hash, now, u64::MAX)).next_back();
         latest.is_some_and(|&(other, began, _)| {
-            other == poll.fingerprint && began > poll.started && now - began < POLL_GAP_MAX
+            other == poll.identity_hash && began > poll.started && now - began < POLL_GAP_MAX
         })
     }
 
     /// Whether a poller at another address has a poll with the same name and keys open.
     fn has_namesake(&self, poll: &Watcher, now: Instant) -> bool {
         let Some(origin) = poll.origin() else { return false };
-        let open = self.polling.range(..=(poll.fingerprint, now, u64::MAX)).rev();
-        open.take_while(|(fingerprint, ..)| *fingerprint == poll.fingerprint)
+        let open = self.polling.range(..=(poll.identity_hash, now, u64::MAX)).rev();
+        open.take_while(|(identity_hash, ..)| *identity_hash == poll.identity_hash)
             .take(NAMESAKES_MAX)
             .filter_map(|(_, _, id)| Some(&self.by_id.get(id)?.watcher))
             .any(|other| other.origin() != Some(origin) && other.abandoned().is_none())

@@ -90,11 +90,12 @@ impl Drop for Registration {
         let has_response = is_complete && watcher.abandoned().is_none();
         let started = watcher.started;
         counters.watches.fetch_sub(1, Relaxed);
-        let (now, was_idle, fingerprint) = (Instant::now(), watcher.is_idle(), watcher.fingerprint);
+        let (now, was_idle, identity_hash) =
+            (Instant::now(), watcher.is_idle(), watcher.identity_hash);
         watcher.is_live.store(false, Relaxed);
         let mut entries = lock(&table.entries);
         let is_remembered = if watcher.interest.is_long_poll {
-            entries.polling.remove(&(fingerprint, started, watcher.id));
+            entries.polling.remove(&(identity_hash, started, watcher.id));
             is_complete || !entries.has_successor(watcher, now)
         } else {
             // A stream can end with many watches, which must not displace the long polls.

@@ -89,9 +89,9 @@ pub struct Watcher {
     /// Identifies it on this member. A poll inherits it from the previous one.
     pub id: u64,
     /// A hash of the client or its name, and of the interest. It is the same on all members.
-    pub fingerprint: u64,
-    /// Like `fingerprint`, but the same for all processes that share a name.
-    pub name_fingerprint: u64,
+    pub identity_hash: u64,
+    /// Like `identity_hash`, but the same for all processes that share a name.
+    pub name_identity_hash: u64,
     pub client: Arc<ClientKey>,
     /// See [`trace::Figures::process`].
     pub process: Option<u64>,
@@ -197,7 +197,7 @@ impl Watcher {
 
     /// Returns its key in the index of the polls that have ended.
     fn poll_key(&self) -> (u64, Revision, u64) {
-        (self.fingerprint, self.progress.queued(), self.id)
+        (self.identity_hash, self.progress.queued(), self.id)
     }
 }
 
@@ -246,7 +246,7 @@ impl Entry {
         Some(Sighting {
             confirmation: watcher.confirmation.as_ref()?,
             user: &watcher.client.user,
-            fingerprint: watcher.name_fingerprint,
+            identity_hash: watcher.name_identity_hash,
             origin,
             polls: origin.map(|_| self.polls(now)),
             is_name_shared: self.is_name_shared(now),
@@ -322,7 +322,7 @@ impl WatcherTable {
         if interest.api != CONFIRM_API {
             interest.hash(&mut hasher);
         }
-        let name_fingerprint = hasher.finish();
+        let name_identity_hash = hasher.finish();
         if let Some(process) = confirmation.as_ref().and_then(|it| it.process.as_ref()) {
             process.id.hash(&mut hasher);
         }
@@ -330,14 +330,14 @@ impl WatcherTable {
         if confirmation.as_ref().is_some_and(|it| it.is_stop) {
             hasher.write_u8(0);
         }
-        let (fingerprint, now) = (hasher.finish(), Instant::now());
+        let (identity_hash, now) = (hasher.finish(), Instant::now());
         let mut entries = lock(&self.entries);
         entries.last_id += 1;
         entries.has_had_names |= confirmation.is_some();
         let mut watcher = Watcher {
             id: entries.last_id,
-            fingerprint,
-            name_fingerprint,
+            identity_hash,
+            name_identity_hash,
             client: Arc::clone(&client.key),
             process,
             remote: connection.remote,
@@ -379,7 +379,7 @@ impl WatcherTable {
                 let has_advanced = previous.sent() > previous.start || previous.start <= start;
                 position = position.or(has_advanced.then(|| previous.sent()));
             }
-            entries.polling.insert((fingerprint, now, watcher.id));
+            entries.polling.insert((identity_hash, now, watcher.id));
         }
         watcher.progress.advance(position.unwrap_or(start));
         let watcher = entries.open(watcher);

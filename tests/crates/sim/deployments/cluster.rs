@@ -283,7 +283,7 @@ impl Cluster {
             let sighting = Sighting {
                 confirmation: &call.confirmation,
                 user: "",
-                fingerprint: call.instance as u64,
+                identity_hash: call.instance as u64,
                 origin: None,
                 polls: None,
                 is_name_shared: false,
