@@ -5,9 +5,9 @@
 //! 2. **Wait** for the verdicts and the bake, and **verify** that they are about this change.
 //! 3. **End** the trial. The cluster does the revert, and says how the trial has ended.
 
+mod awaited;
 mod contract;
 mod ending;
-mod roster;
 #[cfg(test)]
 mod tests;
 mod text;

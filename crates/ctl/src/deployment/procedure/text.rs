@@ -3,8 +3,8 @@
 use callboard_common::named_watchers::{LockState, NamedWatcher, NamedWatchers, Verdict};
 
 use super::{
+    awaited::is_undecided,
     contract::{AppliedBy, Report},
-    roster::is_undecided,
 };
 use crate::cluster::{
     activity::{lock_obstacles, missing_parts, one_line},

@@ -10,7 +10,7 @@ use callboard_common::{
 
 use super::{
     Inspection, Procedure, Report, ReportQuery, Step,
-    roster::{Pace, Roster, Standing, expected_count},
+    awaited::{AwaitedWatchers, Pace, Standing, expected_count},
     text,
 };
 use crate::{
@@ -25,7 +25,7 @@ const PAUSE_MAX: Duration = RESPONSE_ABSENCE_MAX.saturating_mul(2);
 /// The state of the wait.
 #[derive(Default)]
 pub struct Wait {
-    roster: Roster,
+    watchers: AwaitedWatchers,
     pace: Pace,
     /// When the wait times out, unless the change advances.
     deadline: Duration,
@@ -95,14 +95,14 @@ impl Procedure {
             return self.fail(CommandError::failure(message));
         }
         let (wait, bakes) = (&mut self.wait, !self.policy.bake.is_zero());
-        wait.roster.observe(now, self.write_began.unwrap_or_default(), bakes, &report);
-        let (crashed, unhealthy) = (wait.roster.crashed(now), wait.roster.unhealthy());
+        wait.watchers.observe(now, self.write_began.unwrap_or_default(), bakes, &report);
+        let (crashed, unhealthy) = (wait.watchers.crashed(now), wait.watchers.unhealthy());
         let failures = [(crashed, "vanished"), (unhealthy, "failed a health check")];
         if let Some((who, what)) = failures.iter().find(|(who, _)| bakes && !who.is_empty()) {
             let message = format!("{} has {what} after revision {revision}", text::names(who));
             return self.fail(CommandError::failure(message));
         }
-        let standing = wait.roster.standing(now, self.policy.applied_by, bakes, &report);
+        let standing = wait.watchers.standing(now, self.policy.applied_by, bakes, &report);
         self.track_progress(&report, standing);
         self.wait.report = Some((report, now));
         if standing != Standing::Confirmed {
@@ -110,7 +110,7 @@ impl Procedure {
             return self.keep_waiting(self.step_began < self.wait.deadline, None);
         }
         let baked = self.bake_end();
-        if !bakes || (baked <= self.step_began && self.wait.roster.has_settled_since(baked)) {
+        if !bakes || (baked <= self.step_began && self.wait.watchers.has_settled_since(baked)) {
             return Step::Inspect;
         }
         let problem =
@@ -159,7 +159,7 @@ impl Procedure {
         let revision = self.written.end();
         let mut lines = vec![format!("timed out waiting for revision {revision} to be applied")];
         if let Some(report) = self.wait.report() {
-            let unlisted = self.wait.roster.unlisted(self.now);
+            let unlisted = self.wait.watchers.unlisted(self.now);
             lines.extend(text::shortfall(report, self.policy.applied_by, unlisted));
         }
         lines.extend(problem);

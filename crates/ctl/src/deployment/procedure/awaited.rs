@@ -69,7 +69,7 @@ impl Awaited {
 
 /// The watchers of a change.
 #[derive(Debug, Default)]
-pub struct Roster {
+pub struct AwaitedWatchers {
     /// By name and user.
     awaited: BTreeMap<(String, String), Awaited>,
     /// Whether a report has listed all watchers that were there at the write.
@@ -107,7 +107,7 @@ fn duration(seconds: f64) -> Duration {
     Duration::try_from_secs_f64(seconds).unwrap_or_default()
 }
 
-impl Roster {
+impl AwaitedWatchers {
     /// Records a report that has arrived `now`, about a write that began at `written`. With
     /// `bakes`, a watcher that restarts must confirm the change again.
     pub fn observe(&mut self, now: Duration, written: Duration, bakes: bool, report: &Report) {
