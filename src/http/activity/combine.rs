@@ -17,10 +17,7 @@ use super::{
 };
 use crate::{
     service::watchers::{
-        distinct,
-        lag::{Absence, MemberWatchers},
-        named,
-        shared_identity::Polls,
+        absence::Absence, distinct, member_report::MemberWatchers, named, shared_identity::Polls,
         table::RETENTION,
     },
     storage::mvcc::Member,

@@ -20,7 +20,10 @@ use crate::{
     service::{
         ApiContext,
         jobs::JOBS,
-        watchers::lag::{self, LagQuery, MemberWatchers},
+        watchers::{
+            lag::LagQuery,
+            member_report::{self, MemberWatchers},
+        },
     },
     storage::mvcc::Member,
     types::{ConnectionId, Revision},
@@ -120,7 +123,7 @@ pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWat
     let remembered = Arc::clone(&api.monitoring.remembered_names);
     let report = move || {
         let (state, member) = (|| published.state.load_full(), published.identity.member_id);
-        lag::report(&table, state, member.0, &query).map(|mut report| {
+        member_report::build(&table, state, member.0, &query).map(|mut report| {
             report.named.append(&mut remembered.own(&query.keys));
             report
         })
