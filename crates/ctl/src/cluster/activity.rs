@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use callboard_client::{context::Context, error::CommandError, output::without_control_characters};
 use callboard_common::{
-    activity::{Unavailable, WatchersReport},
+    activity::{Unavailable, WatchersReport, encode_key},
     named_watchers::{NamedWatchers, QueuePlace},
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -23,6 +23,16 @@ const HEDGE_DELAY: Duration = Duration::from_millis(500);
 const COMPARISON_TIME: Duration = Duration::from_secs(4);
 /// The default timeout. It includes the time that a member waits for the others.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the parameter of `/watchers` that selects one key.
+pub fn key_parameter(key: &[u8]) -> String {
+    format!("key={}", encode_key(key))
+}
+
+/// Returns the parameter of `/watchers` that selects a prefix.
+pub fn prefix_parameter(prefix: &[u8]) -> String {
+    format!("prefix={}", encode_key(prefix))
+}
 
 /// Returns a line for each key that holds up a rolling lock, and is not a running watcher's place in it.
 pub fn lock_obstacles(named: &NamedWatchers) -> Vec<String> {

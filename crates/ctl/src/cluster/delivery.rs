@@ -9,19 +9,18 @@ use callboard_client::{
     progress::Progress,
     settings::parse_duration,
 };
-use callboard_common::activity::{
-    Unavailable, WatcherState, WatcherStatus, WatchersReport, encode_key,
-};
+use callboard_common::activity::{Unavailable, WatchersReport};
 use tokio::time::{sleep, timeout_at};
 
-use super::activity::{ActivityClient, missing_parts, one_line, shown_key};
+use super::{
+    activity::{ActivityClient, missing_parts},
+    watcher_text::{NAMED_MAX, count_watchers, describe},
+};
 
 /// The interval between two checks.
 pub const INTERVAL: Duration = Duration::from_millis(200);
 /// How long the last check may take beyond the timeout. It covers a member's wait for the others.
 const LAST_CHECK: Duration = Duration::from_secs(5);
-/// The maximum number of watchers that an error names.
-pub const NAMED_MAX: usize = 20;
 
 /// How long to wait, and for how many watchers. The command's option to wait, or the group of
 /// them, has the ID `wait`.
@@ -36,16 +35,6 @@ pub struct WaitOptions {
     #[arg(long, value_name = "N", requires = "wait", hide_short_help = true)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     at_least: Option<u32>,
-}
-
-/// Returns the parameter of `/watchers` that selects one key.
-pub fn key_parameter(key: &[u8]) -> String {
-    format!("key={}", encode_key(key))
-}
-
-/// Returns the parameter of `/watchers` that selects a prefix.
-pub fn prefix_parameter(prefix: &[u8]) -> String {
-    format!("prefix={}", encode_key(prefix))
 }
 
 /// A wait for watchers. A watch that is disconnected after it was created, without having been sent
@@ -146,11 +135,6 @@ pub fn confirmation(revision: u64, watchers: usize) -> String {
     )
 }
 
-/// Returns `1 watcher` or `2 watchers`.
-pub fn count_watchers(count: usize) -> String {
-    format!("{count} watcher{}", if count == 1 { "" } else { "s" })
-}
-
 /// Returns the reasons why the report does not confirm that `revision` has been sent.
 fn problems(report: &WatchersReport, revision: u64, at_least: Option<u32>) -> Vec<String> {
     let mut unavailable = report.unavailable.clone();
@@ -187,44 +171,4 @@ fn problems(report: &WatchersReport, revision: u64, at_least: Option<u32>) -> Ve
         problems.extend((more > 0).then(|| format!("  and {more} more")));
     }
     problems
-}
-
-fn describe(watcher: &WatcherStatus) -> String {
-    let WatcherStatus { client, member, api, sent_revision, .. } = watcher;
-    let absence = absence(watcher).map_or_default(|text| format!(", {text}"));
-    let who = one_line(&format!("{client} on {member}, {api}"));
-    format!("  {who} {}, last sent revision {sent_revision}{absence}", range(watcher))
-}
-
-/// Says why a watcher cannot be sent changes at the moment, if it cannot.
-pub fn absence(watcher: &WatcherStatus) -> Option<String> {
-    if watcher.state == WatcherState::Ahead {
-        return Some("starts at a future revision".to_owned());
-    }
-    let seconds = watcher.absent_seconds?;
-    Some(match watcher.state {
-        WatcherState::Disconnected => format!("disconnected {seconds:.0}s ago"),
-        _ => format!("between polls for {seconds:.0}s"),
-    })
-}
-
-/// Formats a watcher's keys: `/a`, `/a/*` or `/a to /c`.
-pub fn range(watcher: &WatcherStatus) -> String {
-    let [mut key, end] = [&watcher.key, &watcher.range_end]
-        .map(|text| percent_encoding::percent_decode_str(text).collect::<Vec<u8>>());
-    let shown = shown_key(&watcher.key);
-    match (&key[..], &end[..]) {
-        (_, []) => return shown,
-        ([0], [0]) => return "*".to_owned(),
-        (_, [0]) => return format!("from {shown}"),
-        _ => {}
-    }
-    if let Some(last) = key.last_mut() {
-        *last = last.wrapping_add(1);
-    }
-    if key == end {
-        format!("{shown}*")
-    } else {
-        format!("{shown} to {}", shown_key(&watcher.range_end))
-    }
 }

@@ -11,6 +11,7 @@ mod probe;
 mod reports;
 mod separate_stores;
 pub mod snapshot_source;
+pub mod watcher_text;
 
 pub use metrics_client::MetricsClient;
 pub use probe::{Scope, measure_changes, probe_cluster, read_metrics};

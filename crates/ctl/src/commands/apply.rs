@@ -16,7 +16,10 @@ use callboard_client::{
 
 use super::deployment::DeploymentArgs;
 use crate::{
-    cluster::delivery::{DeliveryWait, key_parameter, prefix_parameter},
+    cluster::{
+        activity::{key_parameter, prefix_parameter},
+        delivery::DeliveryWait,
+    },
     deployment::{Change, DeployedKeys, Scope, current_revision, deploy, procedure::PlanKind},
     documents::source::{self, SourceOptions},
     keys::{

@@ -26,7 +26,7 @@ use callboard_client::{
 
 use super::deployment::DeploymentArgs;
 use crate::{
-    cluster::delivery::{DeliveryWait, key_parameter},
+    cluster::{activity::key_parameter, delivery::DeliveryWait},
     deployment::{Change, DeployedKeys, Scope, deploy, procedure::PlanKind},
     keys::{
         changes::PlannedChange, expiring::put_with_ttl, lease_ids::resolve_lease_id,

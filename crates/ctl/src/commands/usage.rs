@@ -19,10 +19,7 @@ use callboard_common::{
 use clap::builder::PossibleValuesParser;
 
 use crate::{
-    cluster::{
-        activity::{ActivityClient, shown_key},
-        delivery::prefix_parameter,
-    },
+    cluster::activity::{ActivityClient, prefix_parameter, shown_key},
     keys::folders::number_of_keys,
 };
 

@@ -22,8 +22,11 @@ use callboard_common::{
 };
 
 use crate::cluster::{
-    activity::{ActivityClient, lock_obstacles, one_line, require_complete, shown_key},
-    delivery::{self, DeliveryWait, WaitOptions, count_watchers},
+    activity::{
+        ActivityClient, lock_obstacles, one_line, prefix_parameter, require_complete, shown_key,
+    },
+    delivery::{self, DeliveryWait, WaitOptions},
+    watcher_text::{self, count_watchers},
 };
 
 /// List the watchers of a prefix, or wait until they have been sent a change
@@ -52,7 +55,7 @@ pub struct WatchersArgs {
 }
 
 pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandError> {
-    let keys = delivery::prefix_parameter(&to_bytes(&args.prefix));
+    let keys = prefix_parameter(&to_bytes(&args.prefix));
     let Some(revision) = args.wait_for else {
         let target = format!("/watchers?{keys}&{}", args.page.query());
         let report = ActivityClient::new(context).await?.watchers(&target).await?;
@@ -77,7 +80,7 @@ pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandErr
 fn table(report: &WatchersReport) -> Table {
     let row = |watcher: &WatcherStatus| {
         let state = if watcher.behind { "behind" } else { "current" };
-        let absence = delivery::absence(watcher).map(|text| format!(", {text}"));
+        let absence = watcher_text::absence(watcher).map(|text| format!(", {text}"));
         vec![
             one_line(&watcher.client.user),
             one_line(&watcher.client.address),
@@ -85,7 +88,7 @@ fn table(report: &WatchersReport) -> Table {
             one_line(&watcher.client.agent),
             one_line(&watcher.member),
             one_line(&watcher.api) + if watcher.long_poll { " poll" } else { "" },
-            delivery::range(watcher),
+            watcher_text::range(watcher),
             format_duration(Duration::from_secs(watcher.age_seconds as u64)),
             watcher.sent_revision.to_string(),
             format!("{state}{}", absence.unwrap_or_default()),

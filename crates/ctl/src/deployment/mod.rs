@@ -35,10 +35,7 @@ use self::{
     trial::{Replacement, TrialClient},
 };
 use crate::{
-    cluster::{
-        activity::ActivityClient,
-        delivery::{key_parameter, prefix_parameter},
-    },
+    cluster::activity::{ActivityClient, key_parameter, prefix_parameter},
     keys::{folders::range_of, on_trial::list_trials},
 };
 

@@ -13,7 +13,7 @@ use super::metrics_table::{Column, MetricsTable, Unit, Value, column};
 use crate::{
     cluster::{
         activity::{ActivityClient, missing_parts, one_line},
-        delivery::{self, count_watchers},
+        watcher_text::{self, count_watchers},
     },
     commands::usage::shown_prefix,
 };
@@ -122,7 +122,7 @@ fn watcher_rows(report: WatchersReport) -> Content {
         vec![
             Value::Text(one_line(&watcher.client.to_string())),
             Value::Text(one_line(&watcher.member)),
-            Value::Text(delivery::range(watcher)),
+            Value::Text(watcher_text::range(watcher)),
             Value::Number(watcher.sent_revision as f64),
         ]
     });

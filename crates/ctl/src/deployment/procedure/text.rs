@@ -8,7 +8,7 @@ use super::{
 };
 use crate::cluster::{
     activity::{lock_obstacles, missing_parts, one_line},
-    delivery::{NAMED_MAX, count_watchers},
+    watcher_text::{NAMED_MAX, count_watchers},
 };
 
 /// The maximum number of names in one sentence.

@@ -14,7 +14,7 @@ use super::{
     text,
 };
 use crate::{
-    cluster::delivery::{INTERVAL, count_watchers},
+    cluster::{delivery::INTERVAL, watcher_text::count_watchers},
     keys::writer::conflict,
 };
 
