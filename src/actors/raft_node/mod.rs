@@ -77,6 +77,9 @@ pub enum ReadError {
 #[rtype(result = "()")]
 pub struct TransferLeadership(pub Option<MemberId>);
 
+/// A message from another member. The peer port sends it, and there is no response. If the mailbox
+/// is full, Raft messages are dropped, because Raft retransmits them. Other messages wait for a
+/// permit for a limited time.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct PeerMessageReceived {
