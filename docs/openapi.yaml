@@ -340,9 +340,14 @@ paths:
                     type: array
                     description: >-
                       The members whose part is missing or, for watchers at a `revision`, may be incomplete.
-                      If `error` begins with `it has restarted`, the member
-                      has listed the watchers that it knows. Ignore such an entry if `distinct` is the number that you expect.
-                    items: { type: object, properties: { member: { type: string }, error: { type: string } } }
+                      If `restarted` is true, the member has listed the watchers that it knows, and `error` begins with
+                      `it has restarted`. Ignore such an entry if `distinct` is the number that you expect.
+                    items:
+                      type: object
+                      properties:
+                        member: { type: string }
+                        error: { type: string }
+                        restarted: { type: boolean, description: Members of release 0.10.0 omit it. }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }

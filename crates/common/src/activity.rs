@@ -172,16 +172,35 @@ pub struct Unavailable {
     /// The member's name.
     pub member: String,
     pub error: String,
+    /// See [`Self::has_restarted`]. Release 0.10.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restarted: Option<bool>,
 }
 
 impl Unavailable {
-    /// The beginning of the error for a member that has restarted or joined recently. Clients
-    /// recognize this text, also in the reports of the previous release, so it must not change.
-    pub const RESTARTED: &str = "it has restarted";
+    /// The beginning of the error for a member that has restarted or joined recently. The commands
+    /// of release 0.10.0 recognize this text, and its members send nothing else.
+    const RESTARTED: &str = "it has restarted";
+
+    /// Describes a member whose part is missing or incomplete for another reason than a restart.
+    pub fn new(member: String, error: String) -> Unavailable {
+        Unavailable { member, error, restarted: Some(false) }
+    }
+
+    /// Describes a restarted member, whose earlier watchers may be missing for `seconds_left`.
+    pub fn after_restart(member: String, seconds_left: u64) -> Unavailable {
+        let error = format!(
+            "{} and forgotten the long-poll clients that have not polled since; \
+             they count for another {seconds_left}s, so wait or raise the timeout",
+            Self::RESTARTED
+        );
+        Unavailable { member, error, restarted: Some(true) }
+    }
 
     /// Whether the member has listed its watchers, but may have forgotten others in a restart.
     pub fn has_restarted(&self) -> bool {
-        self.error.starts_with(Self::RESTARTED)
+        // A member of release 0.10.0 says so only in the text.
+        self.restarted.unwrap_or_else(|| self.error.starts_with(Self::RESTARTED))
     }
 }
 
@@ -337,4 +356,29 @@ pub struct WatchersReport {
 pub fn encode_key(key: &[u8]) -> String {
     const ESCAPED: &AsciiSet = &escaping_all_but(b"-_.~/:@");
     percent_encode(key, ESCAPED).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_report_without_the_field_is_judged_by_its_text() {
+        for (json, has_restarted) in [
+            (r#"{"member":"n1","error":"other words","restarted":true}"#, true),
+            (r#"{"member":"n1","error":"it has restarted","restarted":false}"#, false),
+            (r#"{"member":"n1","error":"it has restarted and forgotten"}"#, true),
+            (r#"{"member":"n1","error":"no response"}"#, false),
+        ] {
+            let member: Unavailable = serde_json::from_str(json).unwrap();
+            assert_eq!(member.has_restarted(), has_restarted, "{json}");
+        }
+    }
+
+    #[test]
+    fn a_restart_keeps_the_text_that_release_0_10_0_recognizes() {
+        let member = Unavailable::after_restart("n1".to_owned(), 5);
+        assert!(member.has_restarted());
+        assert!(member.error.starts_with("it has restarted"));
+    }
 }

@@ -92,20 +92,15 @@ pub fn watchers(
         }
         if part.is_incomplete {
             let (member, error) = (member.name.clone(), INCOMPLETE.to_owned());
-            report.unavailable.push(Unavailable { member, error });
+            report.unavailable.push(Unavailable::new(member, error));
         }
         if needs_certainty && part.has_shared_polls {
             let (member, error) = (member.name.clone(), SHARED_POLLS.to_owned());
-            report.unavailable.push(Unavailable { member, error });
+            report.unavailable.push(Unavailable::new(member, error));
         }
         if needs_certainty && part.restart_seconds_left > 0 {
-            let error = format!(
-                "{} and forgotten the long-poll clients that have not polled since; \
-                 they count for another {}s, so wait or raise the timeout",
-                Unavailable::RESTARTED,
-                part.restart_seconds_left
-            );
-            report.unavailable.push(Unavailable { member: member.name.clone(), error });
+            let (member, seconds_left) = (member.name.clone(), part.restart_seconds_left);
+            report.unavailable.push(Unavailable::after_restart(member, seconds_left));
         }
     }
     report.distinct = count_distinct(&responses, &replaced);
@@ -114,7 +109,7 @@ pub fn watchers(
     };
     if let Some((_, members)) = polls.values().find(can_hide) {
         let (member, error) = (members[0].to_owned(), SHARED_IDENTITY.to_owned());
-        report.unavailable.push(Unavailable { member, error });
+        report.unavailable.push(Unavailable::new(member, error));
     }
     let mut all = BTreeMap::new();
     for (member, part) in responses {

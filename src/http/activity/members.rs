@@ -62,9 +62,7 @@ pub async fn collect<T: DeserializeOwned + Send + 'static>(
         match part {
             Ok(part) => parts.responses.push((member, part)),
             Err(error) => {
-                parts
-                    .unavailable
-                    .push(Unavailable { member: member.name, error: error.to_string() });
+                parts.unavailable.push(Unavailable::new(member.name, error.to_string()));
             }
         }
     }

@@ -33,7 +33,7 @@ fn parse(text: &str) -> Report {
             let (member, error) = (word[1..].to_owned(), "no response".to_owned());
             let unknown = word.starts_with('?').then(|| member.clone());
             named.unknown_members.extend(unknown);
-            report.unavailable.push(Unavailable { member, error });
+            report.unavailable.push(Unavailable::new(member, error));
             continue;
         };
         let mut watcher = NamedWatcher { name: name.to_owned(), ..NamedWatcher::default() };
