@@ -27,7 +27,7 @@ function check(files, compilerOptions) {
   ];
 }
 
-const { options, errors } = api.parseConfigFile("tsconfig.json");
+const { options, errors } = api.parseConfigFile(path.join(__dirname, "tsconfig.json"));
 // Only the dashboard runs in a browser.
 const nodeOptions = {
   ...options,

@@ -1,4 +1,5 @@
-// tests/scripts/lint/run selects the files, and sets NODE_PATH to the installed packages.
+// tests/scripts/lint/run selects the files, and sets NODE_PATH to the installed packages. It names
+// this file with --config, so the patterns are relative to the root of the repository.
 
 const js = require("@eslint/js");
 const globals = require("globals");
