@@ -5,10 +5,10 @@
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
 //! - `CONSUL`: the Consul binary for `polls` and `follow`, by default the one on `PATH`
-//! - `PREVIOUS`: the previous release for `configuration`, `secure`, `open`, `operations`, `idle`, `proxy` and `reconnect`,
+//! - `PREVIOUS`: the previous release for `configuration`, `secure`, `open`, `operations`, `poll-cost`, `idle`, `proxy` and `reconnect`,
 //!   by default the one that `tests/scripts/build-programs optimized-release` builds
 //! - `BENCH_AGAINST`: the servers to compare with, or `none` (`etcd,previous,consul,floor`)
-//! - `BENCH_ONLY`: any of `configuration`, `secure`, `open`, `operations`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
+//! - `BENCH_ONLY`: any of `configuration`, `secure`, `open`, `operations`, `poll-cost`, `reconnect`, `v3`, `v2`, `latency`, `polls`, `follow`, `herd`, `handshakes`,
 //!   `cluster`, `replicas`, `proxy`, `mailboxes`, `memory`, `idle`, `restart`, `kubernetes`, `leases`, `overhead`,
 //!   `named`, `trials`, `rolling`, `tracking`, `adoption` and `large`, separated by commas. `polls-woken`, `polls-parked`, `herd-http1`,
 //!   `herd-http2`, `configuration-put`, `configuration-kv`, `configuration-polls`, `secure-grpc`, `secure-kv`, `secure-pollers`, `reconnect-certificates`,
@@ -24,7 +24,7 @@
 //! - `BENCH_INSTANCES`: the number of instances for `rolling` (200)
 //! - `BENCH_HTTP2_POLLERS`: the number of polls for `herd-http2` (100000)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3, and at least 9 for `restart`)
-//! - `BENCH_SHORT_ROUNDS`: the number of rounds for `configuration`, `secure`, `open` and `operations` (21)
+//! - `BENCH_SHORT_ROUNDS`: the number of rounds for `configuration`, `secure`, `open`, `operations` and `poll-cost` (21)
 //! - `BENCH_REPLICAS`: the largest number of replicas for `replicas` (20)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
 //! - `BENCH_OBJECTS`: the number of objects for `kubernetes` (300000)

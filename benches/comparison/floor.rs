@@ -12,6 +12,7 @@ use std::{
     path::Path,
     process::Command,
     rc::Rc,
+    time::Duration,
 };
 
 use actix_web::{App, HttpResponse, HttpServer, rt, web};
@@ -19,7 +20,7 @@ use test_support::process::{Process, free_addr};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpSocket, TcpStream},
-    sync::watch,
+    sync::{Notify, watch},
     task::spawn_local,
 };
 
@@ -27,6 +28,7 @@ use super::{VALUE_BYTES, load::block_on, long_polls::PATH, v2, v3::VALUE};
 
 /// The argument that makes the benchmark's binary run as a floor.
 const FLAG: &str = "--floor-server";
+pub const POLL_PATH: &str = "/poll";
 /// The size of the file of [`Floor::Syncs`].
 const LOG_BYTES: usize = 16 << 20;
 
@@ -34,7 +36,8 @@ const LOG_BYTES: usize = 16 << 20;
 pub enum Floor {
     /// Serves v2 polls and sets of one key.
     Polls,
-    /// actix-web alone, with one worker: it responds to any request for `/kv` with a value.
+    /// actix-web alone, with one worker: it responds to any request for `/kv` with a value. A GET of
+    /// [`POLL_PATH`] gets that response after the next PUT there.
     Web,
     /// Echoes each value that a single connection sends, once it has written and synced it.
     Syncs,
@@ -73,7 +76,22 @@ fn serve_web(address: SocketAddr) -> io::Result<()> {
             .content_type("application/octet-stream")
             .body(VALUE)
     }
-    let server = HttpServer::new(|| App::new().route("/kv/{key:.*}", web::route().to(respond)));
+    static CHANGE: Notify = Notify::const_new();
+    let server = HttpServer::new(|| {
+        let poll = async |body| {
+            CHANGE.notified().await;
+            respond(body).await
+        };
+        let wake = async || {
+            CHANGE.notify_waiters();
+            HttpResponse::Ok().finish()
+        };
+        let polls = web::resource(POLL_PATH).get(poll).put(wake);
+        App::new().route("/kv/{key:.*}", web::route().to(respond)).service(polls)
+    });
+    // The floor's connections are idle while the other servers have their turns.
+    let idle = Duration::from_mins(10);
+    let server = server.keep_alive(idle).client_request_timeout(idle);
     rt::System::new().block_on(server.workers(1).tcp_nodelay(true).bind(address)?.run())
 }
 

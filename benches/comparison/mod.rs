@@ -25,6 +25,7 @@ mod mailboxes;
 mod named;
 mod operations;
 mod overhead;
+mod poll_cost;
 mod probe;
 mod proxy;
 mod reconnect;
@@ -173,7 +174,8 @@ async fn run(bench: &mut Bench) {
 async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     let has_secure = side_by_side::SECURE_GROUPS.into_iter().any(is_wanted);
     let has_configuration = configuration::GROUPS.into_iter().any(is_wanted);
-    let has_others = ["open", "operations", "idle", "proxy"].into_iter().any(is_wanted);
+    let has_others =
+        ["open", "operations", "poll-cost", "idle", "proxy"].into_iter().any(is_wanted);
     if !has_secure && !has_configuration && !has_others && !reconnect::is_selected() {
         return;
     }
@@ -185,6 +187,9 @@ async fn compare_releases(bench: &mut Bench, etcd: Option<&Program>) {
     }
     if has_secure {
         side_by_side::secure(bench, &programs).await;
+    }
+    if is_wanted("poll-cost") {
+        poll_cost::run(bench, &programs).await;
     }
     if is_wanted("operations") {
         operations::run(bench, &programs).await;

@@ -111,6 +111,15 @@ impl Connection {
         }
     }
 
+    /// Reads a stream until it has `text`, and discards all that has arrived.
+    pub async fn skip_past(&mut self, text: &[u8]) -> io::Result<()> {
+        while memchr::memmem::find(&self.buffer[..self.filled], text).is_none() {
+            self.receive().await?;
+        }
+        self.filled = 0;
+        Ok(())
+    }
+
     /// The body of `response`, with the framing between its chunks if it has several.
     pub fn body_of(&self, response: &Response) -> &[u8] {
         &self.buffer[response.body.clone()]
