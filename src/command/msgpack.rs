@@ -49,6 +49,13 @@ impl<'a> FastMsgpackReader<'a> {
         (marker & 0xf0 == 0x90).then_some(usize::from(marker & 0x0f))
     }
 
+    /// Reads the header of an array of any length. Fails if the remaining bytes cannot hold it.
+    #[inline]
+    pub(crate) fn long_array(&mut self) -> Option<usize> {
+        let len = rmp::decode::read_array_len(&mut self.0).ok()? as usize;
+        (len <= self.0.len()).then_some(len)
+    }
+
     /// Reads a boolean.
     #[inline]
     pub(crate) fn bool(&mut self) -> Option<bool> {

@@ -9,6 +9,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use smallvec::SmallVec;
+
 use crate::types::Revision;
 
 /// The position of one watcher, or of several that receive the same changes. Only the thread of
@@ -61,7 +63,7 @@ impl Receipt {
     }
 
     /// Keeps only the latest receipt of each watcher that still exists.
-    pub fn compact(receipts: &mut Vec<Receipt>) {
+    pub fn compact(receipts: &mut SmallVec<Receipt, 1>) {
         receipts.sort_unstable_by_key(|it| (Arc::as_ptr(&it.progress), u64::MAX - it.revision.0));
         receipts.dedup_by_key(|it| Arc::as_ptr(&it.progress));
         receipts.retain(|it| Arc::strong_count(&it.progress) > 1);

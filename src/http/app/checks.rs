@@ -37,8 +37,7 @@ pub fn add_headers(
     response: &mut HttpResponse,
     allowed_origin: Option<AllowedOrigin>,
 ) {
-    let is_like_etcd = !rest::is_key(request.path().as_bytes());
-    cors::allow(response.headers_mut(), allowed_origin, is_like_etcd);
+    cors::allow(response.headers_mut(), allowed_origin);
     caching::set_cache_control(response.headers_mut(), request.query_string());
 }
 

@@ -59,7 +59,7 @@ pub struct AllowedOrigin {
 /// The kind of client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sender {
-    /// A client that sends no `Origin`. It receives at most the three headers that etcd sends.
+    /// A client that sends no `Origin`. It receives only the three headers that etcd sends.
     Program,
     /// A web page.
     Page,
@@ -156,9 +156,8 @@ const RESPONSE_HEADERS: HeaderValue = HeaderValue::from_static(
      Callboard-Stale",
 );
 
-/// Adds the CORS headers to a response. Only a preflight needs the methods and the request headers, but
-/// a response that `is_like_etcd` always has them.
-pub fn allow(headers: &mut HeaderMap, allowed: Option<AllowedOrigin>, is_like_etcd: bool) {
+/// Adds the CORS headers to a response.
+pub fn allow(headers: &mut HeaderMap, allowed: Option<AllowedOrigin>) {
     const FIXED: [(HeaderName, HeaderValue); 2] = [
         (
             header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -170,10 +169,8 @@ pub fn allow(headers: &mut HeaderMap, allowed: Option<AllowedOrigin>, is_like_et
         ),
     ];
     let Some(AllowedOrigin { origin, sender }) = allowed else { return };
-    if is_like_etcd {
-        for (name, value) in FIXED {
-            headers.insert(name, value);
-        }
+    for (name, value) in FIXED {
+        headers.insert(name, value);
     }
     match sender {
         Sender::Program => {}

@@ -14,6 +14,7 @@ use std::{
 };
 
 use futures_util::task::AtomicWaker;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::clients::{ClientCounters, ClientKey, ClientTable};
@@ -58,7 +59,7 @@ pub struct TrackedConnection {
     /// The client for which the connection counts: the last one that authenticated, if any.
     owner: RefCell<Rc<TrackedClient>>,
     /// The receipts of changes that are in the connection's buffers.
-    unwritten: RefCell<Vec<Receipt>>,
+    unwritten: RefCell<SmallVec<Receipt, 1>>,
     /// The length of `unwritten` after it was last compacted.
     compacted_len: Cell<usize>,
     pub opened: Instant,
@@ -179,7 +180,9 @@ impl TrackedConnection {
     pub fn flushed(&self) {
         let mut unwritten = self.unwritten.borrow_mut();
         unwritten.drain(..).for_each(Receipt::confirm);
-        unwritten.shrink_to(RECEIPTS_COMPACTED_MIN);
+        if unwritten.capacity() > RECEIPTS_COMPACTED_MIN {
+            *unwritten = SmallVec::with_capacity(RECEIPTS_COMPACTED_MIN);
+        }
         self.compacted_len.set(0);
     }
 }

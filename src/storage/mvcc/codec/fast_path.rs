@@ -10,6 +10,9 @@ use crate::{
     types::{LeaseId, Revision, UnixNanos},
 };
 
+/// A corrupt count must not reserve more memory than this many changes take.
+const RESERVED_CHANGES_MAX: usize = 128;
+
 /// Decodes a key record.
 pub(super) fn key(bytes: &[u8]) -> Option<KeyWire<'_>> {
     let mut reader = FastMsgpackReader::new(bytes);
@@ -26,8 +29,8 @@ pub(super) fn revision(bytes: &[u8]) -> Option<RevisionWire<'_>> {
     let time = UnixNanos(reader.unsigned()?);
     let action = u8::try_from(reader.unsigned()?).ok()?;
     let refresh = reader.bool()?;
-    let count = reader.array()?;
-    let mut changes = Vec::with_capacity(count);
+    let count = reader.long_array()?;
+    let mut changes = Vec::with_capacity(count.min(RESERVED_CHANGES_MAX));
     for _ in 0..count {
         changes.push(change(&mut reader)?);
     }

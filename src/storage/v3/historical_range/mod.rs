@@ -1,6 +1,8 @@
 //! Reads a range of keys at the current revision, or at an earlier one that is not compacted.
 
-use std::{ops::Bound, sync::Arc};
+use std::{iter, ops::Bound, sync::Arc};
+
+use smallvec::SmallVec;
 
 use super::V3Error;
 use crate::{
@@ -10,13 +12,16 @@ use crate::{
             State,
             record::{Change, KeyRecord},
         },
-        tree::Iter,
+        tree::{Item as _, Iter, preloaded},
     },
     types::Revision,
 };
 
 /// The most changes of a revision that [`count_at`] visits without a search.
 const SCANNED_CHANGES_MAX: usize = 128;
+
+/// The number of previous versions whose cache misses overlap. See [`preloaded`].
+const PRELOADED_CHANGES: usize = 32;
 
 /// Returns the revision at which a request reads: the current one if `requested` is 0 or negative.
 pub fn revision_of(state: &State, requested: i64) -> Result<Revision, V3Error> {
@@ -70,7 +75,8 @@ impl LaterChanges {
                 deleted.extend(before.as_ref().filter(|_| after.is_none()));
             }
         }
-        let [superseded, created, deleted] = [superseded, created, deleted].map(sorted_by_key);
+        let [superseded, created, deleted] =
+            [superseded, created, deleted].map(|records| sorted_by_key(&records));
         let has_changed = !superseded.is_empty() || !created.is_empty();
         has_changed.then_some(LaterChanges { revision, superseded, created, deleted })
     }
@@ -253,19 +259,25 @@ pub(super) fn changes_after<'a>(
     revision: Revision,
 ) -> impl Iterator<Item = &'a Change> {
     let records = state.history.range(Bound::Excluded(&revision), Bound::Unbounded);
-    let changes = records.flat_map(|record| &record.changes[record.positions_of(keys)]);
+    let mut changes = records.flat_map(|record| &record.changes[record.positions_of(keys)]);
+    let next_batch = move || {
+        let batch: SmallVec<&Change, PRELOADED_CHANGES> =
+            changes.by_ref().take(PRELOADED_CHANGES).collect();
+        batch.iter().filter_map(|change| change.before.as_ref()).for_each(KeyRecord::preload);
+        Some(batch).filter(|batch| !batch.is_empty())
+    };
     // The callers read the previous version anyway, whereas the new one would be another cache miss.
-    changes.filter(|change| {
+    iter::from_fn(next_batch).flatten().filter(|change| {
         keys.contains(change.before.as_ref().map_or_else(|| change.key(), KeyRecord::key))
     })
 }
 
 /// Sorts versions by their keys. Their memory is scattered, so it mostly compares copies of the bytes
 /// that follow the keys' common prefix.
-fn sorted_by_key(records: Vec<&KeyRecord>) -> Vec<KeyRecord> {
+fn sorted_by_key(records: &[&KeyRecord]) -> Vec<KeyRecord> {
     const COPIED_BYTES: usize = size_of::<u128>();
     let mut prefix = records.first().map_or(&[][..], |record| record.key());
-    for key in records.iter().map(|record| record.key()) {
+    for key in preloaded(records).map(KeyRecord::key) {
         if !key.starts_with(prefix) {
             prefix = &prefix[..prefix.iter().zip(key).take_while(|(a, b)| a == b).count()];
         }
@@ -276,7 +288,7 @@ fn sorted_by_key(records: Vec<&KeyRecord>) -> Vec<KeyRecord> {
         start[..len].copy_from_slice(&rest[..len]);
         u128::from_be_bytes(start)
     };
-    let mut sorted: Vec<_> = records.into_iter().map(|it| (start_of(it), it.clone())).collect();
+    let mut sorted: Vec<_> = preloaded(records).map(|it| (start_of(it), it.clone())).collect();
     sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.key().cmp(b.1.key())));
     let mut records = Vec::with_capacity(sorted.len());
     records.extend(sorted.into_iter().map(|(_, record)| record));
