@@ -39,6 +39,7 @@ fn the_fast_decoder_agrees_with_serde() {
         let mut changes: Vec<_> =
             versions(number).into_iter().map(|before| change(Some(before), 1)).collect();
         changes.extend([change(None, 0), ChangeWire { before: None, after: None }]);
+        changes.extend((0..number.min(200)).map(|_| change(None, 0))); // a longer array header
         let wire = RevisionWire {
             kind: REVISION,
             revision: Revision(number),
@@ -52,6 +53,32 @@ fn the_fast_decoder_agrees_with_serde() {
         let read = fast_path::revision(&bytes).expect("the usual encoding");
         assert_eq!(encoded(&read), bytes);
         assert!(fast_path::revision(&bytes[..bytes.len() - 1]).is_none());
+    }
+}
+
+#[test]
+fn prepared_versions_give_the_same_state() {
+    let mut store = TestStore::new();
+    let compacted = ["a", "b", "c", "d"].map(|key| store.put(key, "old"))[3];
+    store.compact(compacted.0 as i64).unwrap();
+    store.put("a", "new");
+    store.delete("a..c");
+    store.v2_set("/dir/key", 10);
+    let mut records = Vec::new();
+    let Ok(()) = encode(&store.state, |record| {
+        records.push(record.to_vec());
+        Ok::<(), !>(())
+    });
+    for len in 1..=records.len() {
+        let mut loader = Loader::default();
+        for (number, chunk) in records.chunks(len).enumerate() {
+            let prepared = chunk.iter().map(Vec::as_slice).filter(|_| number % 2 == 0);
+            loader.use_prepared(PreparedVersions::of(prepared));
+            for record in chunk {
+                loader.push(record).unwrap();
+            }
+        }
+        assert_eq!(digest(&loader.finish().unwrap()), digest(&store.state), "{len}");
     }
 }
 

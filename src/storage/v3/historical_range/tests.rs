@@ -108,3 +108,35 @@ fn iteration_continues_after_any_key() {
     let one = RangeAtRevision::new(&store.state, &keys("c"), store.state.revision);
     assert_eq!(shown(one.iter(&store.state, Some(b"c"))), "");
 }
+
+/// The sort compares 16 bytes after the common prefix, and the whole keys only if those are equal.
+#[test]
+fn replaced_keys_are_in_order_however_long_they_agree() {
+    let (mut store, long) = (TestStore::new(), "x".repeat(20));
+    let names = ["", "\0", "\0\0", "a", &format!("{long}a"), &format!("{long}b"), "y"];
+    let names = names.map(|name| format!("app/{name}"));
+    let before = names.iter().map(|name| store.put(name, "1")).last().unwrap();
+    for name in names.iter().rev() {
+        store.put(name, "2");
+    }
+    let range = RangeAtRevision::new(&store.state, &keys("a.."), before);
+    let found: Vec<_> = range.iter(&store.state, None).map(|it| (it.key(), it.value())).collect();
+    assert_eq!(found, names.each_ref().map(|name| (name.as_bytes(), &b"1"[..])));
+}
+
+#[test]
+fn a_narrowed_range_undoes_only_the_changes_to_its_keys() {
+    let mut store = TestStore::new();
+    let before = ["a", "c", "e"].map(|key| store.put(key, "1"))[2];
+    for key in ["a", "e", "d", "b"] {
+        store.delete(key);
+        store.put(key, "2");
+    }
+    store.delete("c");
+    let range = RangeAtRevision::new(&store.state, &keys("a.."), before);
+    for (part, expected, count) in [("b..", "c=1 e=1", 2), ("d..", "e=1", 1), ("f..", "", 0)] {
+        let part = range.narrowed(keys(part));
+        assert_eq!(shown(part.iter(&store.state, None)), expected);
+        assert_eq!(part.count(&store.state), count);
+    }
+}
