@@ -27,6 +27,8 @@ use crate::support::{
 const OBJECT_BYTES: usize = 3000;
 const CLIENTS: usize = 64;
 const UPDATES: usize = 100_000;
+/// In a virtual machine, the first use of free memory can make one restart several times slower.
+const RESTARTS: usize = 5;
 const PAGE_KEYS: i64 = 500;
 /// The end of the range of all objects.
 const END: &str = "/registry/pods0";
@@ -161,9 +163,14 @@ pub async fn run(bench: &mut Bench, program: &Program) {
     }
     figures.push(("peak memory (GiB)", server.peak_resident() as f64 / f64::from(1 << 30)));
     figures.push(("disk space (GiB)", server.disk_bytes() as f64 / f64::from(1 << 30)));
-    server.kill();
-    figures.push(("restart after `kill -9` (s)", server.restart().as_secs_f64()));
-    figures.push(("CPU for that restart (s)", server.cpu()));
+    let (seconds, cpu): (Vec<_>, Vec<_>) = (0..RESTARTS)
+        .map(|_| {
+            server.kill();
+            (server.restart().as_secs_f64(), server.cpu())
+        })
+        .unzip();
+    figures.push(("restart after `kill -9` (s)", median(&seconds)));
+    figures.push(("CPU for that restart (s)", median(&cpu)));
     for (name, value) in figures {
         bench.results.add_figure(&format!("Kubernetes: {name}"), program, value);
     }
