@@ -7,6 +7,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     pin::pin,
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
@@ -287,7 +288,7 @@ async fn handshake<S: Socket>(
     };
     let is_health_check =
         hello.client_hello().alpn().is_some_and(|mut it| it.any(|it| it == HEALTH_CHECK_PROTOCOL));
-    let time_left = deadline.duration_since(Instant::now());
+    let mut time_left = deadline.duration_since(Instant::now());
     let mut turn = match turn {
         Some(turn) => turn,
         None => wait_for_turn(&hello.io).await?,
@@ -296,6 +297,16 @@ async fn handshake<S: Socket>(
     if turn.has_waited_long() {
         early = rest.as_mut().now_or_never(); // sends the first reply
         turn = turn.defer().await;
+    } else if !turn.has_overtaken() {
+        early = rest.as_mut().now_or_never();
+        let answered = async {
+            let deadline = Instant::now() + time_left;
+            if early.is_none() {
+                early = timeout_at(deadline, until_woken(&mut rest)).await.ok().flatten();
+            }
+            time_left = deadline.duration_since(Instant::now());
+        };
+        turn = turn.pause(answered).await;
     }
     let rest = async move {
         match early {
@@ -312,6 +323,13 @@ async fn handshake<S: Socket>(
         Ok(Err((error, socket))) => Err(fail_handshake(Some(socket), error).await),
         Err(_) => Err(AcceptError::Slow),
     }
+}
+
+/// Polls `future` once. If it is pending, waits until it could continue, and returns `None`.
+async fn until_woken<F: Future + Unpin>(future: F) -> Option<F::Output> {
+    let mut future = Some(future);
+    poll_fn(|cx| future.take().map_or(Poll::Ready(None), |mut it| it.poll_unpin(cx).map(Some)))
+        .await
 }
 
 /// Whether a handshake has failed only because its client offers neither a certificate nor HTTP/2.

@@ -8,8 +8,9 @@
 //! herd times out needlessly. Beyond that, the newest goes first, because its client has the most time
 //! left. It also gets some turns anyway, so that a health check does not wait for a whole herd.
 //!
-//! With TLS 1.3, a client's handshake ends with the server's first reply, which is about half of the work. After a
-//! long wait, the other half therefore queues again, behind the clients whose time is running.
+//! The server's first reply is about half of the work. The other half needs a turn too, because thousands of
+//! clients can answer together. It keeps its place, except after a long wait: with TLS 1.3, a client's
+//! handshake ends with the first reply, so the second half can go behind the clients whose time is running.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -78,15 +79,16 @@ pub struct Turn {
 impl Turn {
     /// Enters this thread's queue.
     pub fn request() -> Turn {
-        Turn::enter(|queue| &mut queue.waiting)
+        Turn::enter(|queue| &mut queue.waiting, None)
     }
 
-    fn enter(line: fn(&mut Queue) -> &mut Waiting) -> Turn {
+    /// Enters `line` at `place`, or else at its end.
+    fn enter(line: fn(&mut Queue) -> &mut Waiting, place: Option<u64>) -> Turn {
         let since = Instant::now();
         let shared = QUEUE.with(Rc::clone);
         let mut queue = shared.borrow_mut();
-        let number = queue.next_number;
-        queue.next_number += 1;
+        let number = place.unwrap_or(queue.next_number);
+        queue.next_number += u64::from(place.is_none());
         let grant = (queue.granted == TURNS_MAX).then(Rc::<Notify>::default);
         match &grant {
             Some(grant) => _ = line(&mut queue).insert(number, (since, Rc::clone(grant))),
@@ -106,10 +108,28 @@ impl Turn {
         self.since.elapsed() > LONG_WAIT
     }
 
-    /// Ends this turn, and waits for one for the second half of the handshake.
+    /// Whether older handshakes are still waiting. The second half must then not wait behind them.
+    pub fn has_overtaken(&self) -> bool {
+        let Queue { waiting, deferred, .. } = &*self.queue.borrow();
+        [waiting, deferred].iter().any(|line| line.range(..self.number).next().is_some())
+    }
+
+    /// Ends this turn, and waits at the end of the queue for one for the second half of the handshake.
     pub async fn defer(self) -> Turn {
         self.end().await;
-        let turn = Turn::enter(|queue| &mut queue.deferred);
+        Turn::for_second_half(None).await
+    }
+
+    /// Ends this turn, waits for `answer`, and then waits in the same place for another turn.
+    pub async fn pause(self, answer: impl Future<Output = ()>) -> Turn {
+        let place = self.number;
+        self.end().await;
+        answer.await;
+        Turn::for_second_half(Some(place)).await
+    }
+
+    async fn for_second_half(place: Option<u64>) -> Turn {
+        let turn = Turn::enter(|queue| &mut queue.deferred, place);
         if let Some(granted) = turn.wait() {
             granted.await;
         }
@@ -200,7 +220,7 @@ mod tests {
     #[test]
     fn a_second_half_waits_for_earlier_arrivals_unless_they_are_late() {
         let (mut running, [earlier]) = queued();
-        let defer = || Turn::enter(|queue| &mut queue.deferred);
+        let defer = || Turn::enter(|queue| &mut queue.deferred, None);
         let turns = [earlier, defer(), Turn::request(), defer(), Turn::request()];
         let mut next = || {
             running.pop();
@@ -209,6 +229,21 @@ mod tests {
         assert_eq!([next(), next()], [Some(0), Some(1)]);
         turns[0].queue.borrow_mut().waiting.values_mut().for_each(|it| it.0 -= TIMELY_WAIT_MAX * 2);
         assert_eq!([next(), next(), next()], [Some(3), Some(4), Some(2)]);
+    }
+
+    #[tokio::test]
+    async fn a_second_half_needs_a_turn_and_keeps_its_place() {
+        let (mut running, [next, later]) = queued();
+        let first = running.remove(0);
+        assert!(!first.has_overtaken() && later.has_overtaken());
+        let mut second_half = Box::pin(first.pause(async {}));
+        for _ in 0..3 {
+            assert!(second_half.as_mut().now_or_never().is_none());
+        }
+        assert!(is_granted(&next));
+        running.pop();
+        let second_half = second_half.now_or_never();
+        assert!(second_half.is_some() && !is_granted(&later));
     }
 
     #[test]
