@@ -58,7 +58,8 @@ fn a_heartbeat_of_the_put_command_counts_through_a_member_whose_store_is_frozen(
     let arguments = ["put", "/web", "up", "--ttl=600s", "--command-timeout=60s", &endpoints];
     let dir = tempfile::tempdir().unwrap();
     let _command = Process::callboard(dir.path(), &arguments);
-    wait_for_metric(leader, "etcd_debugging_lease_renewed_total 1");
+    // The command renews both through `/kv` and through gRPC.
+    wait_for_metric(leader, "etcd_debugging_lease_renewed_total 2");
 }
 
 /// Nothing expires before the leader has handed over. Its successor must know of the v2 refreshes.
