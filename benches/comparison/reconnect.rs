@@ -167,14 +167,16 @@ async fn measure(
     };
     let is_complete = timeout(TIME_MAX, all_served).await.is_ok();
     let (ended, cpu) = (now(), process::cpu(member.pid()));
+    drop(quota);
+    // The probe must not measure the closing of the connections.
+    let puts = probe.finish().await;
     pollers.shutdown().await;
-    drop((quota, connections));
+    drop(connections);
 
     let served = fleet.served.take();
     let times = [&[started], &served[..], &[ended]].concat();
     let pause = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
     let seconds = if is_complete { (ended - started).as_secs_f64() } else { f64::NAN };
-    let puts = probe.finish().await;
     let put_millis = |permille| f64::from(percentile(&puts.latencies_micros, permille)) / 1e3;
     vec![
         ("Pollers served", served.len() as f64),
