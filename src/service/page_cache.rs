@@ -143,7 +143,8 @@ mod tests {
         for write in 0..100 {
             store.put(&format!("k{}", write % 20), "new");
         }
-        // The view of the first page does not cover `k0`, which gets one of its own. It skips ten new keys.
+        // `k0` is before the cached range, so its page scans the 100 later writes.
+        // The page from `k1` skips the ten new keys `k10` to `k19`.
         for (from, cost) in [("k5", 3), ("k8", 2), ("k0", 103), ("k1", 13)] {
             let query = page(from, listed);
             assert_eq!(cache.range_cost(&store.state, &query), cost, "{from}");
