@@ -198,9 +198,15 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             return Ok(Some(id));
         }
         let now = self.host.now();
-        let mut watched = None;
+        let (mut watched, mut used_until) = (None, [Duration::ZERO; 2]);
         let ttl = match self.target.lease(id, false).await? {
-            Some(lease) if lease.ttl >= 0 => lease.ttl.max(1),
+            Some(lease) if lease.ttl >= 0 => {
+                // Its client may have moved, and its next renewal could come too late for the source.
+                if self.mode.get() == LeaseMode::Relay && may_be_in_use(&lease) {
+                    used_until[TARGET] = now + Duration::from_secs(lease.ttl as u64);
+                }
+                lease.ttl.max(1)
+            }
             _ if self.mode.get() != LeaseMode::Mirror => {
                 if let (Some(found), LeaseMode::Relay) = (&at_source, self.mode.get()) {
                     self.observe_missing(id, found, sent_at);
@@ -227,7 +233,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
             check_due: now,
             // Only clients have renewed it at the source, but a migration may have at the target.
             explained_until: [Duration::ZERO, Duration::MAX],
-            used_until: [Duration::ZERO; 2],
+            used_until,
             watched: watched.unwrap_or_default(),
             target_term: 0,
             is_source_behind: false,
