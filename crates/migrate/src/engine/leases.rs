@@ -33,10 +33,14 @@ const SECOND: Duration = Duration::from_secs(1);
 const SOURCE: usize = 0;
 const TARGET: usize = 1;
 
-/// Whether a lease could expire before its client has moved. Clients renew a lease before half of its
-/// TTL has passed.
+/// Whether a lease could expire before its client has moved.
 pub(super) fn may_be_in_use(lease: &Lease) -> bool {
-    lease.granted_ttl < LONG_TTL && 2 * lease.ttl >= lease.granted_ttl - 1
+    lease.granted_ttl < LONG_TTL && is_recently_renewed(lease)
+}
+
+/// Whether at least half of the TTL is left. Clients renew a lease before that has passed.
+fn is_recently_renewed(lease: &Lease) -> bool {
+    2 * lease.ttl >= lease.granted_ttl - 1
 }
 
 /// What may be done to the leases.
@@ -202,7 +206,7 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         let ttl = match self.target.lease(id, false).await? {
             Some(lease) if lease.ttl >= 0 => {
                 // Its client may have moved, and its next renewal could come too late for the source.
-                if self.mode.get() == LeaseMode::Relay && may_be_in_use(&lease) {
+                if self.mode.get() == LeaseMode::Relay && is_recently_renewed(&lease) {
                     used_until[TARGET] = now + Duration::from_secs(lease.ttl as u64);
                 }
                 lease.ttl.max(1)

@@ -224,32 +224,35 @@ fn lease_in_use_outlasts_an_unreachable_source_or_is_reported() {
 
 #[test]
 fn restarted_process_passes_on_a_renewal_that_it_has_not_seen() {
-    let renew = |world: &mut World, side, millis| {
-        assert!(world.model(side).renew(7, world.network.now.get()) > 0);
-        world.run_for(millis);
-    };
-    let mut world = quiet(true);
-    world.model(0).is_callboard = true; // a blocked etcd keeps expired leases
-    world.model(0).grant(7, 12, Duration::ZERO).unwrap();
-    let options = world.replicate();
-    let process = world.start(options);
-    world.run_for(2000);
-    assert_eq!(world.run(world.switch()), "");
-    renew(&mut world, 0, 3900);
-    process.fault.set(Some(Fault::Crash));
-    world.run_for(100);
-    // The client moves. Its third renewal there comes just as the lease would end at the source.
-    renew(&mut world, 1, 4000);
-    renew(&mut world, 1, 300);
-    let mut process = world.start(options);
-    world.run_for(3700);
-    renew(&mut world, 1, 1000);
-    assert!(world.model(0).leases.contains_key(&7), "a client that waits there gets the lock");
-    // The client fails, and a supervisor restarts the process whenever it exits.
-    let deadline = world.network.now.get() + Duration::from_secs(36);
-    while world.network.now.get() < deadline {
-        world.finish(&process);
-        process = world.start(options);
+    for scale in [1, 25] {
+        let renew = |world: &mut World, side, millis: u64| {
+            assert!(world.model(side).renew(7, world.network.now.get()) > 0);
+            world.run_for(millis * scale);
+        };
+        let mut world = quiet(true);
+        world.model(0).is_callboard = true; // a blocked etcd keeps expired leases
+        world.model(0).grant(7, 12 * scale as i64, Duration::ZERO).unwrap();
+        let options = world.replicate();
+        let process = world.start(options);
+        world.run_for(2000);
+        assert_eq!(world.run(world.switch()), "");
+        renew(&mut world, 0, 3900);
+        process.fault.set(Some(Fault::Crash));
+        world.run_for(100 * scale);
+        // The client moves. Its third renewal there comes just as the lease would end at the source.
+        renew(&mut world, 1, 4000);
+        renew(&mut world, 1, 300);
+        let mut process = world.start(options);
+        world.run_for(3700 * scale);
+        renew(&mut world, 1, 1000);
+        assert!(world.model(0).leases.contains_key(&7), "a client that waits there gets the lock");
+        // The client fails, and a supervisor restarts the process whenever it exits.
+        for _ in 0..36 * scale {
+            if world.exits.contains_key(&process.number) {
+                process = world.start(options);
+            }
+            world.run_for(1000);
+        }
+        assert!((0..2).all(|side| !world.model(side).leases.contains_key(&7)));
     }
-    assert!((0..2).all(|side| !world.model(side).leases.contains_key(&7)));
 }
