@@ -205,7 +205,8 @@ impl<'a, C: Cluster, H: Host> LeaseMirror<'a, C, H> {
         let (mut watched, mut used_until) = (None, [Duration::ZERO; 2]);
         let ttl = match self.target.lease(id, false).await? {
             Some(lease) if lease.ttl >= 0 => {
-                // Its client may have moved, and its next renewal could come too late for the source.
+                // A client that has just moved may have made this renewal. The lease could expire at
+                // the source before the next one proves that.
                 if self.mode.get() == LeaseMode::Relay && is_recently_renewed(&lease) {
                     used_until[TARGET] = now + Duration::from_secs(lease.ttl as u64);
                 }

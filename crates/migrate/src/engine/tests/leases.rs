@@ -224,6 +224,7 @@ fn lease_in_use_outlasts_an_unreachable_source_or_is_reported() {
 
 #[test]
 fn restarted_process_passes_on_a_renewal_that_it_has_not_seen() {
+    // The TTLs are 12 seconds and `LONG_TTL`.
     for scale in [1, 25] {
         let renew = |world: &mut World, side, millis: u64| {
             assert!(world.model(side).renew(7, world.network.now.get()) > 0);
