@@ -175,7 +175,8 @@ fn a_large_export_needs_a_temporary_file_and_prints_nothing_without_one() {
         assert_eq!(server.client().send(&put).unwrap().status(), 201);
     }
     let export = |dir| {
-        let mut command = command(&server, &["export", "/app/", "--format=json"]);
+        let mut command =
+            command(&server, &["export", "/app/", "--format=json", "--command-timeout=1m"]);
         output_of(command.env("TMPDIR", server.dir().join(dir)), b"")
     };
     let failed = export("missing");
