@@ -446,7 +446,7 @@ fn a_failure_of_ssh_is_shown_and_limited_in_time() {
     station.ok("callboard setup cluster n1=$NET.71 n2=$NET.72 --dir prod");
     let ssh = "#!/bin/sh\necho \"$*\" >> calls\ncase $* in\n\
                -G*) echo connecttimeout 60; echo serveraliveinterval 0 ;;\n\
-               *.71*) echo Host key verification failed. >&2; exit 255 ;;\n\
+               *$NET.71*) echo Host key verification failed. >&2; exit 255 ;;\n\
                *) exec sleep 600 ;;\nesac\n";
     fs::write(station.dir.path().join("ssh"), ssh).unwrap();
     let (is_success, report) =
