@@ -66,10 +66,11 @@ fn member_that_never_published_itself_is_remembered() {
         Cluster::stopped(3, &["--heartbeat-interval=100", "--election-timeout=50000"]);
     (0..3).for_each(|n| cluster.member(n).spawn());
     let peers = cluster.member(0).data_dir().join("member/peers");
-    // One file for each peer, and the roster. Temporary files have an extension.
+    // The record of a peer is named after its ID.
     cluster.eventually(0, |_| {
-        let files = fs::read_dir(&peers).ok()?.flatten();
-        (files.filter(|file| file.path().extension().is_none()).count() == 3).then_some(())
+        let names = fs::read_dir(&peers).ok()?.flatten().map(|file| file.file_name());
+        let ids = names.filter_map(|name| u64::from_str_radix(name.to_str()?, 16).ok());
+        (ids.count() == 2).then_some(())
     });
     cluster.member(1).kill();
     cluster.wipe(2);
