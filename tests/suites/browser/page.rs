@@ -93,6 +93,7 @@ impl<'a> Page<'a> {
     /// Changes the URL's fragment, such as to `#/keys/app/`, without loading the page again.
     pub fn visit(&self, fragment: &str) {
         self.eval(&format!("location.hash = {}", Value::from(fragment)));
+        self.run_queued_events();
     }
 
     /// Reloads the page and waits until it is loaded.
@@ -156,6 +157,13 @@ impl<'a> Page<'a> {
             let event = json!({ "type": event, "x": x, "y": y, "button": button, "clickCount": 1 });
             self.send("Input.dispatchMouseEvent", event).unwrap();
         }
+        self.run_queued_events();
+    }
+
+    /// Lets the page handle a `hashchange`, so that the next check does not see the previous view.
+    fn run_queued_events(&self) {
+        // This fails if another document is being loaded.
+        _ = self.try_eval("new Promise((done) => setTimeout(done))");
     }
 
     /// Presses a key, such as `Enter`, `a` or `Control+Enter`.

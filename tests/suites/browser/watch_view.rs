@@ -182,6 +182,8 @@ fn a_watch_continues_after_another_view_and_an_expired_token() {
     page.wait(button("Edit"));
     dashboard.put("/app/n", "with a key selected");
     page.click(link("Watch"));
+    // The Keys view shows the value too.
+    page.wait(button("Pause"));
     page.wait_text("with a key selected");
     assert!(page.text().contains("at first") && !page.text().contains("in another view"));
 }
