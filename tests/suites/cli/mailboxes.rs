@@ -15,6 +15,8 @@ fn wait_for_row(server: &Server, mailbox: &str, field: &str) -> Value {
         let output = run(server, &["top", "--no-folders", "-w", "json"]);
         let load: Value = serde_json::from_str(&output.stdout).unwrap();
         let row = load["mailboxes"].as_array()?.iter().find(|row| row["mailbox"] == mailbox)?;
+        // Without two samples of the mailbox, the row has no rates.
+        row["refused_per_second"].as_f64()?;
         (row[field].as_f64()? > 0.0).then(|| row.clone())
     });
     row.unwrap_or_else(|| panic!("{mailbox} has no {field}"))
