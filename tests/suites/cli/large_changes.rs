@@ -25,11 +25,13 @@ fn watchers_see_three_states_while_thousands_of_keys_are_applied_replaced_and_re
     etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", watched.endpoint()));
     let watch = ["watch", "--prefix", "/app/", "--rev=1", "--write-out=json"];
     let watcher = Process::spawn_piped(etcdctl.args(watch));
+    // A debug build on busy cores can need more than the default timeout.
+    let notes = |line: &str| succeed(&writer, &format!("{line} --command-timeout=1m")).stderr;
     write_file(&writer, 0..5000, "good");
-    assert_eq!(succeed(&writer, "apply app.json /app/").stderr.lines().count(), 1);
+    assert_eq!(notes("apply app.json /app/").lines().count(), 1);
     write_file(&writer, 2500..7500, "bad");
-    assert_eq!(succeed(&writer, "apply app.json /app/ --prune").stderr.lines().count(), 1);
-    assert_eq!(succeed(&writer, "revert /app/").stderr, "");
+    assert_eq!(notes("apply app.json /app/ --prune").lines().count(), 1);
+    assert_eq!(notes("revert /app/"), "");
 
     // Each response ends with a whole revision, so these are all states that a poller can see.
     let (mut keys, mut states, mut since) = (BTreeMap::new(), Vec::new(), 1);
