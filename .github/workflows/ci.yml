@@ -38,7 +38,7 @@ jobs:
           rustup component add clippy rustfmt
       - uses: Swatinem/rust-cache@v2
         with:
-          key: ${{ strategy.job-index }}
+          key: ${{ strategy.job-index }}-${{ hashFiles('.ci/run') }} # it sets the compiler's options
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/run ./check ${{ matrix.groups }}
       # The cache would keep only parts of these directories.
