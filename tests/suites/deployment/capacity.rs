@@ -36,7 +36,7 @@ const LARGE: u64 = 1_000_000;
 const POLL: &[u8] = b"GET /v2/keys/x?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
 const DEFAULT_ROWS: &str =
     "fill-1-256-large,smallest,connections-http1,herd-256-2000-60k-reading-v2";
-/// The default with `CALLBOARD_ALL_ROWS`. The other rows need an optimized binary.
+/// The default with `CALLBOARD_ALL_ROWS`. The other rows need a release build.
 const SMALL_ROWS: &str = "fill-1-256-large,oversized-1,history,fragmented,pinned,smallest,added,burst,raised,connections,crowded,watches,herd-256-2000-60k";
 
 type Row = (String, Box<dyn Fn() + std::panic::UnwindSafe>);
