@@ -91,7 +91,7 @@ fn the_directory_selects_the_backup_also_after_a_restore() {
     station.ok("callboard get /app/a | grep -x plain");
 
     // The keys of one cluster reach another only if the user names the backup.
-    // The member keeps writing to `backup`, so the old backup gets a location of its own.
+    // The member keeps writing to `backup`, so copy the old backup to a separate directory.
     station.ok(&format!("mkdir old && cp -r backup/*{old} old"));
     station.ok(&format!("sed -i s/{new}/{old}/ prod/state.toml"));
     station.ok("sed -i \"s|$PWD/backup|$PWD/old|\" prod/cluster.toml");
